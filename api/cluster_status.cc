@@ -4,6 +4,7 @@
 #include <boost/describe.hpp>
 #include <boost/json.hpp>
 
+#include "api/protection.h"
 #include "base/utf8.h"
 
 namespace sluice::backup {
@@ -14,7 +15,12 @@ namespace sluice {
 
 BOOST_DESCRIBE_ENUM(Severity, error, warning)
 BOOST_DESCRIBE_ENUM(NodeState, ready, not_ready, connected, unreachable, disconnected, unknown)
-BOOST_DESCRIBE_STRUCT(Problem, (), (severity, message, remedy, node_id, node))
+BOOST_DESCRIBE_ENUM(ProblemKind, other, no_status, configuration, volume_service, mount, disk,
+                    disk_nearly_full, database, file, file_use, outside_link, no_data, no_copy,
+                    backup_failing, backup_behind, backup_unconfirmed, backup_unverified, restore_points_lost,
+                    restore_points_diverged, restoring, no_primary, election, replication, writes_fail,
+                    application, permissions, discarded_changes, certificate, alerts)
+BOOST_DESCRIBE_STRUCT(Problem, (), (kind, severity, message, remedy, node_id, node))
 BOOST_DESCRIBE_STRUCT(ClusterNode, (),
                       (id, name, url, state, is_primary, is_member, upstream_id, version, epoch, lag_ms,
                        lag_history, is_follower, run_on, application, runs_application, free_bytes))
@@ -27,7 +33,8 @@ BOOST_DESCRIBE_STRUCT(PrimaryChange, (),
 BOOST_DESCRIBE_STRUCT(DivergedCount, (), (node_id, epoch, change_sets))
 BOOST_DESCRIBE_STRUCT(ClusterStatus, (),
                       (time_ms, lag_interval_ms, problems, nodes, database_count, database_bytes, databases,
-                       backups, primary_changes, diverged, instance, file_count, is_restore_failing))
+                       backups, primary_changes, diverged, instance, directory, file_count,
+                       is_restore_failing))
 
 namespace {
 
@@ -71,8 +78,13 @@ std::string to_string(NodeState state) {
   return text;
 }
 
+std::string to_string(ProblemKind kind) {
+  return describe::enum_to_string(kind, "other");
+}
+
 std::string cluster_json(const ClusterStatus& status) {
   json::value value = json::value_from(status);
+  value.as_object()["summary"] = describe_protection({&status, 1});
   clean_strings(value);
   return json::serialize(value) + "\n";
 }

@@ -16,7 +16,41 @@ namespace sluice {
 
 enum class Severity { error, warning };
 
+/// Scripts may compare these names, unlike the messages. docs/reference/api.md explains each.
+enum class ProblemKind {
+  other,  ///< reported by another version
+  no_status,
+  configuration,
+  volume_service,
+  mount,
+  disk,
+  disk_nearly_full,
+  database,
+  file,
+  file_use,
+  outside_link,
+  no_data,
+  no_copy,
+  backup_failing,
+  backup_behind,
+  backup_unconfirmed,
+  backup_unverified,
+  restore_points_lost,
+  restore_points_diverged,
+  restoring,
+  no_primary,
+  election,
+  replication,
+  writes_fail,
+  application,
+  permissions,
+  discarded_changes,
+  certificate,
+  alerts,
+};
+
 struct Problem {
+  ProblemKind kind = ProblemKind::other;
   Severity severity = Severity::error;
   std::string message;
   std::string remedy;     ///< empty if `message` includes it
@@ -108,7 +142,7 @@ struct ClusterStatus {
   std::int64_t time_ms = 0;
   std::int64_t lag_interval_ms = kLagInterval_ms;
   std::vector<Problem> problems;   ///< errors first
-  std::vector<ClusterNode> nodes;  ///< the answering node first
+  std::vector<ClusterNode> nodes;  ///< the answering node first; empty only in host/machine_status.h
   std::uint64_t database_count = 0;
   std::uint64_t database_bytes = 0;
   std::vector<DatabaseSummary> databases;  ///< at most 100: those with a condition, then the last changed
@@ -116,6 +150,7 @@ struct ClusterStatus {
   std::vector<PrimaryChange> primary_changes;  ///< newest first
   std::vector<DivergedCount> diverged;
   std::string instance;                     ///< the name of the answering node's instance, if it has one
+  std::string directory;                    ///< its mount point
   std::optional<std::uint64_t> file_count;  ///< of ordinary files; nullopt if the primary is of version 0.1
   bool is_restore_failing =
       false;  ///< on the answering node, of the databases that it restores while it serves
@@ -123,8 +158,9 @@ struct ClusterStatus {
 
 /// "not ready" for NodeState::not_ready.
 std::string to_string(NodeState state);
+std::string to_string(ProblemKind kind);
 
-/// Replaces invalid UTF-8 in all strings.
+/// Adds the field `summary` (api/protection.h), and replaces invalid UTF-8 in all strings.
 std::string cluster_json(const ClusterStatus& status);
 /// Ignores unknown fields and defaults missing ones, because nodes may have different versions.
 /// Errc::protocol if the text is malformed or lists no node.

@@ -16,7 +16,8 @@ std::optional<Problem> find_missing_changes(const std::string& data_dir) {
   const std::string path = data_dir + kMissingChangesFile;
   const Result<Bytes> text = read_file(real_file_system(), path, 4096);
   if (text.has_error() && text.error().code == Errc::not_found) return std::nullopt;
-  return Problem{Severity::warning, text.has_value() ? std::string(as_text(*text)) : text.error().message,
+  return Problem{ProblemKind::discarded_changes, Severity::warning,
+                 text.has_value() ? std::string(as_text(*text)) : text.error().message,
                  "check the application's latest data, and then end this warning with `rm " + path + "`"};
 }
 

@@ -10,6 +10,8 @@
 namespace sluice {
 
 inline constexpr const char* kMissingChangesFile = "/changes-may-be-missing";
+/// See server/roles/volume_files.h.
+inline constexpr const char* kActiveVolumeFile = "/volume-active";
 
 /// Also logs `message`, with the time.
 Result<void> warn_of_missing_changes(const std::string& data_dir, const std::string& message);

@@ -21,6 +21,7 @@ constexpr auto kChoreRetry = std::chrono::seconds(5);
 /// Leaves time for the new snapshot before maintenance meets the same damage again.
 constexpr auto kRepairPause = std::chrono::minutes(1);
 constexpr unsigned kQuickRetries = 4;
+constexpr std::int64_t kLongLagMs = 45'000;
 /// From the beginning of a new backup until its first verification.
 constexpr std::int64_t kEarlyVerifyMs = 5 * Policy::kMinute;
 /// Until then, the record of the last verification has this text, followed by the time of that beginning.
@@ -158,6 +159,11 @@ BackupStatus Destination::status() const {
   if (const std::int64_t since_ms = tree_.waiting_since_ms();
       since_ms != 0 && local_.manifest().file_count() != 0)
     status.lag_ms = std::max(status.lag_ms, local_.clock().wall_ms() - since_ms);
+  status.is_behind = status.lag_ms > kLongLagMs + 2 * policy_.upload_interval_ms;
+  status.write_doubt = heartbeats_.write_doubt();
+  status.is_verification_overdue = policy_.verify_interval_ms != 0 &&
+                                   local_.clock().wall_ms() - std::max(status.verified_ms, started_ms_) >
+                                       2 * std::max(policy_.verify_interval_ms, 60 * Policy::kMinute);
   status.requests = remote_->requests();
   if (const auto progress = tree_.progress()) {
     // The store's client holds the last parts of a pack in memory while it sends them.
@@ -616,7 +622,14 @@ void Destination::schedule(Chore chore, Duration delay) {
 }
 
 // A failed heartbeat loses no data, and the followers report it.
+// An idle node would otherwise take an emptied bucket for a backup until the next daily verification.
 void Destination::beat() {
+  if (heartbeats_.has_vanished()) {
+    board_.report(
+        StatusBoard::Work::verification, "",
+        make_error(Errc::corrupt, "objects have vanished from the store; checking and repairing it"));
+    schedule(Chore::verify_again, Duration::zero());
+  }
   const bool has_beaten = write_heartbeat(HeartbeatWriter::When::always).has_value();
   schedule(Chore::heartbeat, milliseconds(policy_.heartbeat_interval_ms() / (has_beaten ? 1 : 10)));
 }

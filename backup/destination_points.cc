@@ -39,6 +39,8 @@ BackupStatus describe_history(const History& history, const WantedRetention& wan
     if (is_listed)
       (point.name.empty() ? status.kept_points : status.named_points)
           .push_back({point.name, point.time_ms, is_lost});
+    if (is_lost && point.number >= oldest.number)
+      status.restorable_from_ms = &point == &history.points.back() ? 0 : (&point + 1)->time_ms;
     if (is_lost && (has_recent_loss || !point.name.empty())) lost.push_back(point);
   }
   status.lost_points = lost.empty() ? history.damage : describe_lost_points(lost);

@@ -34,6 +34,10 @@ struct BackupStatus {
   /// The number of points that would go if the retention became as short as this node's settings; nullopt
   /// unless those are shorter than the stored one.
   std::optional<std::size_t> points_beyond_settings{};
+  bool is_behind = false;  ///< `lag_ms` is much longer than the upload interval
+  /// Empty if the store has taken a write lately. Otherwise it says why there is no such evidence.
+  std::string write_doubt{};
+  bool is_verification_overdue = false;  ///< none has succeeded for two of its intervals
 };
 
 /// The state of a replica that follows a backup.

@@ -32,4 +32,10 @@ net::CertificateRequest certificate_request(std::string name, std::vector<std::s
   return {std::move(name), std::move(hosts), grant_uris(grant), days};
 }
 
+Result<std::string> random_token() {
+  std::array<unsigned char, 24> secret{};
+  if (::getentropy(secret.data(), secret.size()) != 0) return errno_error("getentropy", errno);
+  return fmt::format("{:02x}", fmt::join(secret, ""));
+}
+
 }  // namespace sluice::cli

@@ -23,4 +23,7 @@ Result<std::optional<net::KeyPair>> read_authority(const std::string& base);
 net::CertificateRequest certificate_request(std::string name, std::vector<std::string> hosts,
                                             const Grant& grant, int days);
 
+/// 192 random bits, as hexadecimal digits.
+Result<std::string> random_token();
+
 }  // namespace sluice::cli

@@ -11,9 +11,9 @@
 #include "base/os.h"
 #include "cli/certificate_files.h"
 #include "cli/client_support.h"
-#include "cli/config_merge.h"
 #include "cli/setup_options.h"
 #include "config/environment_file.h"
+#include "host/config_merge.h"
 
 namespace sluice::cli {
 namespace {
@@ -142,7 +142,7 @@ Result<std::string> edited_config(const InitArguments& a, const std::optional<ho
   std::string before = host::node_config(
       earlier.value_or(unknown), earlier ? directory.filename().string() : "?", kind_of_config(edited));
   if (!earlier) before += "sync-wait: response\n";  // a new default, which must not change a running cluster
-  const std::string merged = merge_config(edited, before, generated);
+  const std::string merged = host::merge_config(edited, before, generated);
   Config parsed;
   for (const ConfigError& error : load_yaml(merged, parsed))
     if (error.key.empty())  // it is not YAML
@@ -157,11 +157,9 @@ Result<std::string> edited_config(const InitArguments& a, const std::optional<ho
 /// Returns the content of the file with the token for the status page, which it creates if necessary.
 Result<std::string> monitor_token(const std::string& path) {
   if (const auto earlier = host::read_text_file(path)) return earlier;
-  std::array<unsigned char, 24> secret{};
-  if (::getentropy(secret.data(), secret.size()) != 0) return errno_error("getentropy", errno);
-  std::string token = fmt::format("{:02x}\n", fmt::join(secret, ""));
-  TRY(host::write_text_file(path, token, 0600));
-  return token;
+  TRY_ASSIGN(const std::string token, random_token());
+  TRY(host::write_text_file(path, token + "\n", 0600));
+  return token + "\n";
 }
 
 /// Keeps the certificate and the tokens, because a node may be using them.
@@ -224,9 +222,6 @@ void print_next_steps(const InitArguments& a, const NodeFiles& first) {
   if (a.health_check.empty() && !a.proxy_target.empty())
     print_error(fmt::format("warning: {} Add the path with `sluice init {} --health-check PATH`.",
                             kWithoutHealthCheck, a.output));
-  print_line(fmt::format("For the status page, open {}/ and enter the token from {}/monitor.token.",
-                         a.member_url(a.hosts.front()), a.output));
-  print_line("Your browser warns about the certificate until you import " + a.output + "/ca.pem.");
   if (a.run_on == "primary") {
     print_line("Only the primary runs the application. If it keeps no state in memory and has no timers,");
     print_line("as a typical Rails or Django application, --run-on all runs it on every node.");
@@ -330,6 +325,9 @@ Result<void> init_cluster(InitArguments a) {
   }
   TRY(host::write_setup_arguments(a.output, a));
   print_next_steps(a, nodes.front());
+  Config first;
+  load_yaml(nodes.front().config, first);
+  print_line(host::describe_alerts(first.alerts, "sluice init " + a.output));
   return {};
 }
 

@@ -78,7 +78,20 @@ void add_retention_options(CLI::App* command, host::RetentionArguments& argument
         ->type_name(type);
 }
 
+void add_alert_options(CLI::App* command, host::AlertArguments& arguments) {
+  for (const char* name : {"heartbeat-url", "alert-command"}) {
+    const ConfigKey& key = *find_config_key(name);
+    command
+        ->add_option_function<std::string>(
+            std::string("--") + name,
+            [&arguments, name](const std::string& value) { arguments[name] = value; }, std::string(key.help))
+        ->type_name(std::string(key.metavar))
+        ->check([](const std::string& value) { return value.empty() ? "is empty" : ""; });
+  }
+}
+
 void add_setup_options(CLI::App* command, host::SetupArguments& arguments) {
+  add_alert_options(command, arguments.alerts);
   add_retention_options(command, arguments.retention);
   command->add_option("--service", arguments.services, "the application's systemd service; repeatable")
       ->type_name("UNIT")

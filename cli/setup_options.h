@@ -14,4 +14,7 @@ void add_retention_options(CLI::App* command, host::RetentionArguments& argument
 /// Adds the options that both `init` and `protect` have.
 void add_setup_options(CLI::App* command, host::SetupArguments& arguments);
 
+/// Adds --heartbeat-url and --alert-command.
+void add_alert_options(CLI::App* command, host::AlertArguments& arguments);
+
 }  // namespace sluice::cli

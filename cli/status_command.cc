@@ -5,12 +5,12 @@
 #include <limits>
 #include <thread>
 
+#include "api/protection.h"
 #include "cli/client_support.h"
+#include "cli/page_server.h"
 #include "host/cluster_table.h"
-#include "host/files.h"
 #include "host/instance.h"
-#include "host/local_node.h"
-#include "host/volume_uses.h"
+#include "host/machine_status.h"
 #include "process/table.h"
 #include "server/status/status_table.h"
 
@@ -21,87 +21,85 @@ struct StatusArguments : NodeArguments {
   bool as_json = false;
   bool all = false;
   bool watch = false;
+  bool check = false;
+  bool page = false;
 };
 
-std::string remedy_for(const host::LocalNode& node) {
-  if (node.name.empty()) return {};
-  if (node.is_volume) return "`journalctl -u sluice-volumes` has its log";
-  return fmt::format(
-      "`sluice protect {}` starts it, also after an interruption; `journalctl -u {}` has its log", node.name,
-      host::Instance{node.name}.unit());
+/// The node that the arguments name, or else all of this machine.
+std::vector<ClusterStatus> chosen_statuses(const StatusArguments& a) {
+  const auto local = host::find_local_node(a.url, a.instance);
+  const bool is_ambiguous = local.has_error() && local.error().code == Errc::invalid_argument;
+  // A check must not depend on the working directory.
+  const bool wants_all =
+      a.url.empty() && a.instance.empty() && (a.check || a.page) && host::local_nodes().size() > 1;
+  const bool has_unused_driver = local.has_value() && !*local && a.url.empty() &&
+                                 host::path_exists(host::kVolumeDirectory + host::kVolumeServiceLink);
+  if (is_ambiguous || wants_all || has_unused_driver) return host::machine_status();
+  const host::LocalNode node =
+      a.url.empty() && local.has_value() ? local->value_or(host::LocalNode()) : host::LocalNode();
+  std::vector<ClusterStatus> statuses{host::complete_status(node, host::ask_for_status(a))};
+  if (node.is_volume || (a.url.empty() && a.instance.empty()))
+    for (ClusterStatus& service : host::volume_service_status())
+      std::ranges::move(service.problems, std::back_inserter(statuses.front().problems));
+  return statuses;
 }
 
-Problem config_problem(const host::LocalNode& node) {
-  return {Severity::error, "the node could not start again: " + node.config_error, "correct that file", "",
-          node.name};
+std::string verdict_lines(const std::vector<ClusterStatus>& statuses) {
+  return describe_protection(statuses) + "\n" + problem_lines(all_problems(statuses));
 }
 
-/// One row for each node on this machine, and their problems.
-std::string instances_text(const std::vector<host::LocalNode>& nodes) {
+bool is_silent(const ClusterStatus& status) {
+  return status.nodes.empty() &&
+         std::ranges::count(status.problems, ProblemKind::no_status, &Problem::kind) != 0;
+}
+
+/// One row for each instance.
+std::string instances_table(const std::vector<ClusterStatus>& statuses) {
   Table table({"INSTANCE", "DIRECTORY", "APPLICATION", "DATA", "RESTORABLE FROM"});
-  std::vector<Problem> problems;
-  for (const host::LocalNode& node : nodes) {
-    NodeArguments chosen;
-    (node.name.empty() ? chosen.url : chosen.instance) = node.name.empty() ? node.url : node.name;
-    const std::string name = chosen.url + chosen.instance;
-    for (Problem& problem : host::volume_problems(node)) problems.push_back(std::move(problem));
-    if (node.is_idle_volume) {
-      table.row({name, node.mountpoint, "not in use here", "-", "-"});
-      continue;
-    }
-    const Result<ApiClient> client = host::make_client(chosen);
-    const Result<ClusterStatus> cluster =
-        client.has_value() ? host::get_cluster_status(*client) : client.error();
-    if (cluster.has_error()) {
-      table.row({name, node.mountpoint, "-", "-", "-"});
-      problems.push_back({Severity::error, "the node gives no status: " + cluster.error().message,
-                          remedy_for(node), "", name});
-      continue;
-    }
-    const std::string& application = cluster->nodes.front().application;
-    const std::int64_t from_ms = cluster->backups.empty() ? 0 : cluster->backups.front().restorable_from_ms;
-    table.row({name, printable(node.mountpoint), application.empty() ? "-" : printable(application),
-               host::data_summary(*cluster), from_ms != 0 ? format_utc(from_ms) : "-"});
-    if (!node.config_error.empty()) problems.push_back(config_problem(node));
-    for (const Problem& problem : cluster->problems) {
-      problems.push_back(problem);
-      problems.back().node =
-          cluster->nodes.size() == 1 || problem.node.empty() ? name : name + " on " + problem.node;
-    }
+  for (const ClusterStatus& one : statuses) {
+    if (one.directory.empty()) continue;  // the volumes' service
+    const std::string application = !one.nodes.empty() ? one.nodes.front().application
+                                    : is_silent(one)   ? ""
+                                                       : "not in use here";
+    const std::int64_t from_ms = one.backups.empty() ? 0 : one.backups.front().restorable_from_ms;
+    table.row({one.instance, printable(one.directory), application.empty() ? "-" : printable(application),
+               one.nodes.empty() ? "-" : host::data_summary(one), from_ms != 0 ? format_utc(from_ms) : "-"});
   }
-  return host::problem_lines(problems) + "\n" + table.render() + "\n`sluice status INSTANCE` shows more.\n";
+  return table.render();
 }
 
 Result<std::string> status_text(const StatusArguments& a) {
-  const auto chosen = host::find_local_node(a.url, a.instance);
-  const bool is_ambiguous = chosen.has_error() && chosen.error().code == Errc::invalid_argument;
-  if (is_ambiguous && !a.as_json) return instances_text(host::local_nodes());
-  if (chosen.has_value() && *chosen && (*chosen)->is_idle_volume && a.url.empty() && !a.as_json)
-    return instances_text({**chosen});
-  if (chosen.has_value() && !*chosen && a.url.empty() && host::path_exists(host::kVolumeDirectory))
-    return make_error(Errc::not_found, "no container on this machine has used a volume of Sluice yet");
-  TRY_ASSIGN(const ApiClient client, host::make_client(a));
-  const host::LocalNode local =
-      a.url.empty() && chosen.has_value() ? chosen->value_or(host::LocalNode()) : host::LocalNode();
-  auto reply = expect_ok(client.get("/v1/status"));
-  if (reply.has_error() && !local.name.empty())
-    reply = make_error(reply.error().code, reply.error().message + ". " + remedy_for(local));
-  TRY_ASSIGN(const net::HttpResponse node, std::move(reply));
-  if (a.as_json) return node.body;
+  const auto node_json = [&a]() -> Result<std::string> {
+    TRY_ASSIGN(const ApiClient client, host::make_client(a));
+    TRY_ASSIGN(net::HttpResponse reply, expect_ok(client.get("/v1/status")));
+    return std::move(reply.body);
+  };
+  if (a.as_json) return node_json();
+  const std::vector<ClusterStatus> statuses = chosen_statuses(a);
+  if (statuses.size() != 1 || (statuses.front().nodes.empty() && !is_silent(statuses.front())))
+    return verdict_lines(statuses) + "\n" + instances_table(statuses) +
+           "\n`sluice status INSTANCE` shows more, and `sluice status --page` gives a link for a browser.\n";
+  const ClusterStatus& status = statuses.front();
+  Result<std::string> json = node_json();
+  if (json.has_error() && !status.directory.empty()) std::fputs(verdict_lines(statuses).c_str(), stdout);
+  TRY(json);
   TRY_ASSIGN(const std::string details,
-             a.all ? server::status_table(node.body, std::numeric_limits<std::size_t>::max())
-                   : server::status_table(node.body));
-  // A node that has not been upgraded yet may lack the overview.
-  Result<ClusterStatus> cluster = host::get_cluster_status(client);
-  if (cluster.has_value() && !local.config_error.empty())
-    cluster->problems.insert(cluster->problems.begin(), config_problem(local));
-  for (const Problem& problem : cluster.has_value() ? host::volume_problems(local) : std::vector<Problem>())
-    cluster->problems.insert(cluster->problems.begin(), problem);
-  const std::string overview =
-      cluster.has_value()
-          ? host::cluster_table(*cluster)
-          : "WARNING  no problems can be listed: " + printable(cluster.error().message) + "\n";
-  return overview + "\nTHIS NODE\n" + details;
+             a.all ? server::status_table(*json, std::numeric_limits<std::size_t>::max())
+                   : server::status_table(*json));
+  return verdict_lines(statuses) + "\n" + (status.nodes.empty() ? "" : host::cluster_table(status)) +
+         "\nTHIS NODE\n" + details + "\n`sluice status --page` gives a link for a browser.\n";
+}
+
+/// Returns the exit status of a monitoring plugin: 0 is OK, 1 is WARNING, and 2 is CRITICAL.
+int check_status(const StatusArguments& a) {
+  // A handoff or a restart is over by then, and most monitoring systems wait for ten seconds.
+  const MonotonicTime deadline = deadline_in(std::chrono::seconds(7));
+  std::vector<ClusterStatus> statuses = chosen_statuses(a);
+  for (; !all_problems(statuses).empty() && monotonic_now() < deadline; statuses = chosen_statuses(a))
+    std::this_thread::sleep_for(std::chrono::milliseconds(500));
+  std::fputs(verdict_lines(statuses).c_str(), stdout);
+  const std::vector<Problem> problems = all_problems(statuses);
+  return problems.empty() ? 0 : problems.front().severity == Severity::warning ? 1 : 2;
 }
 
 // Continues while the node is unreachable, so that an operator can watch a restart.
@@ -120,23 +118,33 @@ Result<void> watch_status(const StatusArguments& a) {
   }
 }
 
-Result<void> print_status(const StatusArguments& a) {
-  if (a.watch) return watch_status(a);
+Result<int> print_status(const StatusArguments& a) {
+  if (a.check) return check_status(a);
+  if (a.page) TRY(serve_page([&a] { return chosen_statuses(a); }));
+  if (a.watch) TRY(watch_status(a));
   TRY_ASSIGN(const std::string text, status_text(a));
   std::fputs(text.c_str(), stdout);
-  return {};
+  return kExitOk;
 }
 
 }  // namespace
 
 void add_status_command(CLI::App& app, Command& selected) {
-  auto* status =
-      app.add_subcommand("status", "Show the problems, the data, the application and what can be restored");
+  auto* status = app.add_subcommand(
+      "status", "Show whether the data is protected, any problems, and what can be restored");
   auto arguments = with_node_options<StatusArguments>(status);
   add_instance_argument(status, *arguments);
-  status->add_flag("--watch", arguments->watch, "repeat every two seconds");
+  CLI::Option* const watch = status->add_flag("--watch", arguments->watch, "repeat every two seconds");
   status->add_flag("--all", arguments->all, "list every database instead of the ten that changed last");
-  status->add_flag("--json", arguments->as_json, "print this node's full status as JSON");
+  CLI::Option* const json =
+      status->add_flag("--json", arguments->as_json, "print this node's full status as JSON");
+  CLI::Option* const check =
+      status
+          ->add_flag("--check", arguments->check,
+                     "print only the problems, and exit with 1 for a warning or 2 for an error")
+          ->excludes(watch, json);
+  status->add_flag("--page", arguments->page, "print a link to the status page, and serve that until Ctrl-C")
+      ->excludes(watch, json, check);
   on_selected(status, arguments, selected, print_status);
 }
 

@@ -3,6 +3,7 @@
 
 #include <CLI/CLI.hpp>
 
+#include "api/alerter.h"
 #include "base/os.h"
 #include "cli/certificate_files.h"
 #include "cli/client_support.h"
@@ -24,6 +25,7 @@ struct VolumeArguments : volumes::VolumeServiceOptions {
   std::string key_file;
   std::string sync;
   host::RetentionArguments retention;
+  host::AlertArguments alerts;
   bool has_failover = false;
   bool is_forced = false;
 };
@@ -36,7 +38,7 @@ std::string host_config_text(const VolumeArguments& a, const std::string& key_fi
       "# The settings of all volumes on this machine. An edit applies to each volume at its next mount.\n";
   text += fmt::format("backup:\n  url: \"{}\"\n  key-file: {}\n", a.backup, key_file);
   if (!credentials_file.empty()) text += "  credentials-file: " + credentials_file + "\n";
-  text += host::retention_lines(a.retention);
+  text += host::retention_lines(a.retention) + host::alert_lines(a.alerts);
   if (!a.sync.empty()) text += "sync: " + a.sync + "\n";
   if (a.has_failover)
     text +=
@@ -90,7 +92,7 @@ Result<std::vector<std::string>> find_volumes_to_move(const volumes::VolumeHost&
   return names;
 }
 
-Result<void> install_volumes(const VolumeArguments& a) {
+Result<void> install_volumes(VolumeArguments a) {
   const std::unique_ptr<Systemd> systemd = real_systemd();
   if (::geteuid() != 0 ||
       !value_or(systemd->show(kVolumeUnit), {}, "the command is then refused").is_loaded())
@@ -100,6 +102,13 @@ Result<void> install_volumes(const VolumeArguments& a) {
   const std::string installed_key = host::kConfigDirectory + "/volumes.key";
   const Result<Config> before = a.host.shared_config();
   TRY_ASSIGN(const backup::Location location, backup::Location::parse(a.backup));
+  // A repetition, as for another bucket, must not end the alerts.
+  const AlertConfig former = before.has_value() ? before->alerts : AlertConfig();
+  const AlertConfig alerts{
+      .heartbeat_url = a.alerts.try_emplace("heartbeat-url", former.heartbeat_url).first->second,
+      .command = a.alerts.try_emplace("alert-command", former.command).first->second};
+  TRY(host::check_heartbeat_is_unshared(alerts.heartbeat_url, a.host.config_file));
+  if (alerts.heartbeat_url != former.heartbeat_url) TRY(try_heartbeat(alerts.heartbeat_url));
   std::vector<std::string> moving;
   if (before.has_value() &&
       volumes::bucket_of(before->backup.locations.front()) != volumes::bucket_of(location)) {
@@ -155,6 +164,7 @@ Result<void> install_volumes(const VolumeArguments& a) {
         "The volumes are being uploaded to the new bucket. Their history stays in the former one. Keep that "
         "until `sluice restore` can read each volume from the new one.");
   print_line("Copy " + installed_key + " to a safe place: no other machine can read the backups without it.");
+  print_line(host::describe_alerts(alerts, "sluice volumes install ..."));
   return {};
 }
 
@@ -246,6 +256,7 @@ void add_volumes_commands(CLI::App& app, Command& selected) {
       "--failover", a->has_failover,
       "move a volume to whichever machine starts its container; writes then stop while the bucket is down");
   add_retention_options(setup, a->retention);
+  add_alert_options(setup, a->alerts);
   setup->add_option("--sync", a->sync, "backup makes each commit wait for its upload (default async)")
       ->type_name("async|backup");
 

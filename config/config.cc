@@ -275,6 +275,18 @@ Message set_restart_statuses(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
+Message set_heartbeat_url(Config& c, const std::string& v) {
+  c.alerts.heartbeat_url = v;
+  return v.empty() || net::parse_url(v).has_value() ? Message() : "must be an http:// or https:// URL";
+}
+
+Message set_heartbeat_interval(Config& c, const std::string& v) {
+  const Message mistake = set_duration<&Config::alerts, &AlertConfig::heartbeat_interval_ms>(c, v);
+  const std::int64_t interval_ms = c.alerts.heartbeat_interval_ms;
+  return interval_ms >= 1000 && interval_ms <= backup::Policy::kDay ? mistake
+                                                                    : "must be from a second to a day";
+}
+
 const std::vector<ConfigKey>& node_keys() {
   static const std::vector<ConfigKey> keys = {
       {"name", "", "NAME", "the name by which commands find this node among several on one machine",
@@ -373,6 +385,13 @@ const std::vector<ConfigKey>& node_keys() {
       {"runner-socket", "", "PATH",
        "with run-on primary, the socket of the `sluice run --socket` that runs APP in another container",
        set_text<&Config::runner_socket>},
+      {"heartbeat-url", "", "URL", "request this URL while all is well, and report lasting problems to it",
+       set_heartbeat_url},
+      {"heartbeat-interval", "", "DURATION", "the time between those requests (default 5m)",
+       set_heartbeat_interval},
+      {"alert-command", "", "COMMAND",
+       "a shell command that gets the status as its input when the problems change or end",
+       set_text<&Config::alerts, &AlertConfig::command>},
       {"exit-on-error", "", "true|false",
        "false: after a failed start, wait for a stop signal, so that the machine can be inspected",
        set_bool<&Config::exit_on_error>},

@@ -11,6 +11,7 @@
 #include <vector>
 
 #include "config/access_config.h"
+#include "config/alert_config.h"
 #include "config/backup_config.h"
 #include "config/lease_config.h"
 #include "config/proxy_config.h"
@@ -66,6 +67,7 @@ struct Config {
   ProxyConfig proxy;
   LeaseConfig lease;
   BackupConfig backup;
+  AlertConfig alerts;
   std::string hostname;  ///< empty: the system host name
   std::string advertise_url;
   bool advertises_hostname = false;  ///< as in LiteFS, advertise_url defaults to the host name

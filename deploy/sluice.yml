@@ -120,6 +120,9 @@ start-timeout: 0             # an application that is not up this long after its
 runner-socket: ""            # with run-on primary, replaces exec for an application in another container
 skip-sync: false             # true: start the application before a replica has caught up
 unmount-wait: 5s
+# heartbeat-url: https://hc-ping.com/YOUR-CHECK  # requested while all is well; problems are reported to it
+heartbeat-interval: 5m
+# alert-command: mail -s Sluice root  # gets the status when the problems change or end
 exit-on-error: true           # false: after a failed start, wait for a stop signal
 hot-restart: auto            # true: keep the mount across crashes and upgrades; auto: true on Linux 6.9 or later
 

@@ -68,18 +68,6 @@ std::string change_lines(std::vector<PrimaryChange> changes) {
 
 }  // namespace
 
-std::string problem_lines(const std::vector<Problem>& problems) {
-  if (problems.empty()) return "No problems.\n";
-  std::string lines;
-  for (const Problem& problem : problems) {
-    lines +=
-        fmt::format("{:<8} {}{}\n", problem.severity == Severity::error ? "ERROR" : "WARNING",
-                    problem.node.empty() ? "" : printable(problem.node) + ": ", printable(problem.message));
-    if (!problem.remedy.empty()) lines += fmt::format("{:<8} -> {}\n", "", printable(problem.remedy));
-  }
-  return lines;
-}
-
 std::string point_lines(const char* title, const std::vector<backup::NamedPoint>& points) {
   Table table({title, "TIME"});
   for (const backup::NamedPoint& point : points)
@@ -95,8 +83,8 @@ std::string data_summary(const ClusterStatus& status) {
 }
 
 std::string cluster_table(const ClusterStatus& status) {
-  return problem_lines(status.problems) + "\nData: " + data_summary(status) + "\n\n" +
-         node_lines(status.nodes) + backup_lines(status) + change_lines(status.primary_changes);
+  return "Data: " + data_summary(status) + "\n\n" + node_lines(status.nodes) + backup_lines(status) +
+         change_lines(status.primary_changes);
 }
 
 }  // namespace sluice::host

@@ -6,10 +6,8 @@
 
 namespace sluice::host {
 
-/// The first part of `sluice status`: problems, nodes, backups and changes of primary. Safe for a terminal.
+/// The middle of `sluice status`: data, nodes, backups and changes of primary. Safe for a terminal.
 std::string cluster_table(const ClusterStatus& status);
-/// Each problem with its remedy, or "No problems.".
-std::string problem_lines(const std::vector<Problem>& problems);
 /// Such as "2 database(s) of 1.5 MiB, and 30 file(s)".
 std::string data_summary(const ClusterStatus& status);
 /// An empty line and a table; nothing if there are no points.

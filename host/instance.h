@@ -12,6 +12,8 @@ namespace sluice::host {
 inline const std::string kConfigDirectory = "/etc/sluice";
 /// Has a directory for each volume of `sluice volumes`, with the sluice.yml of its last mount.
 inline const std::string kVolumeDirectory = "/var/lib/sluice-volumes";
+/// In that directory, a symbolic link to the socket of the volumes' service.
+inline const std::string kVolumeServiceLink = "/.service";
 inline const std::string kUnitDirectory = "/etc/systemd/system";
 
 struct Instance {

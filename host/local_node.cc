@@ -16,6 +16,7 @@
 #include "base/os.h"
 #include "config/mount_arguments.h"
 #include "host/instance.h"
+#include "process/processes.h"
 
 namespace sluice::host {
 namespace {
@@ -74,14 +75,6 @@ Result<LocalNode> describe_node(const Config& config) {
                    config.backup.credentials_file,
                    "",
                    config.volume};
-}
-
-/// The value of a line "KEY:\tVALUE" of /proc/PROCESS/status, or "".
-std::string process_status(const std::string& process, const std::string& key) {
-  std::ifstream status("/proc/" + process + "/status");
-  for (std::string line; std::getline(status, line);)
-    if (line.starts_with(key + ":\t")) return line.substr(key.size() + 2);
-  return {};
 }
 
 /// The memfd is among the first descriptors that `sluice mount` opens.

@@ -5,8 +5,10 @@
 
 #include <filesystem>
 
+#include "api/alerter.h"
 #include "config/environment_file.h"
 #include "config/mount_arguments.h"
+#include "host/config_merge.h"
 #include "host/files.h"
 #include "host/protect_steps.h"
 #include "net/http_server.h"
@@ -118,6 +120,19 @@ Result<Config> new_config(Machine& machine, ProtectArguments& a) {
   MountArguments arguments;
   arguments.config_file = a.instance().config_file();
   arguments.config_text = node_config(a, "", NodeKind::single);
+  return make_config(std::move(arguments));
+}
+
+/// The configuration of an existing instance, with the settings that a repeated command may add. Sets
+/// ProtectArguments::new_config_text if that changes it.
+Result<Config> amended_config(ProtectArguments& a) {
+  TRY_ASSIGN(const Config config, a.instance().read_config());
+  if (a.alerts.empty()) return config;
+  TRY_ASSIGN(const std::string text, read_text_file(a.instance().config_file()));
+  MountArguments arguments;
+  arguments.config_file = a.instance().config_file();
+  arguments.config_text = merge_config(text, "", alert_lines(a.alerts));
+  if (arguments.config_text != text) a.new_config_text = *arguments.config_text;
   return make_config(std::move(arguments));
 }
 
@@ -244,8 +259,9 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
   TRY(choose_instance(machine, a));
   const Instance instance = a.instance();
   TRY_ASSIGN(const Config config,
-             path_exists(instance.config_file()) ? instance.read_config() : new_config(machine, a));
+             path_exists(instance.config_file()) ? amended_config(a) : new_config(machine, a));
   TRY(check_agrees(a, config));
+  TRY(check_heartbeat_is_unshared(config.alerts.heartbeat_url, instance.config_file(), a.root));
   if (!a.key_file.empty()) {
     TRY_ASSIGN(a.key_file, canonical_path(a.key_file));
   }
@@ -253,6 +269,7 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
 
   print_line("checking the machine, the directory and the backup");
   TRY_ASSIGN(ProtectFacts facts, observe_instance(machine, instance, config));
+  facts.is_configured = facts.is_configured && a.new_config_text.empty();
   facts.was_given_key = !a.key_file.empty();
   facts.was_given_url = !a.backup.empty();
   facts.is_setting_aside = facts.stage == Stage::moving && path_exists(aside_record(instance));
@@ -260,6 +277,10 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
   if (facts.stage == Stage::plain) TRY(observe_plain_directory(machine, a, config, facts));
   if (facts.stage == Stage::installed) TRY(observe_installed_node(machine, instance, config, facts));
   TRY_ASSIGN(const ProtectPlan plan, plan_protect(facts));
+  // A receiver that has never been called raises no alarm. An interrupted command needs no network.
+  if (a.alerts.contains("heartbeat-url") && !facts.is_configured && facts.stage != Stage::moving &&
+      !a.is_dry_run)
+    TRY(try_heartbeat(config.alerts.heartbeat_url));
 
   std::string place_aside;
   if (std::ranges::count(plan.steps, Step::set_files_aside) != 0) {
@@ -274,6 +295,8 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
   if (!facts.is_alone && !a.is_dry_run)
     print_line(fmt::format("This node has started. Once all have, `sluice status {}` shows the primary.",
                            instance.name));
+  if (!a.is_dry_run && !config.is_replica())
+    print_line(describe_alerts(config.alerts, "sluice protect " + instance.name));
   return {};
 }
 

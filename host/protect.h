@@ -10,6 +10,7 @@ namespace sluice::host {
 struct ProtectArguments : SetupArguments {
   std::string compose;  ///< the project's directory or file
   std::string key_file;
+  std::string new_config_text;  ///< if set, it replaces the sluice.yml of an existing instance
   bool is_dry_run = false;
 };
 

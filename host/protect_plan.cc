@@ -144,7 +144,10 @@ Result<ProtectPlan> plan_protect(const ProtectFacts& facts) {
   ProtectPlan plan;
   if (facts.stage == Stage::installed) {  // it applies a changed configuration
     TRY(check_new_members(facts));
-    plan = {{stop_node, stop_services, start_node}, 3, {start_node}};
+    plan.steps = {stop_node, stop_services, start_node};
+    if (!facts.is_configured) plan.steps.insert(plan.steps.begin(), write_configuration);
+    plan.reversible = plan.steps.size();
+    plan.rollback = {start_node};
     add_confirmation(facts, plan);
     return plan;
   }

@@ -28,7 +28,7 @@ struct ProtectFacts {
   std::string directory;
   std::string backup_url{};  ///< empty if there is no backup
   Stage stage = Stage::plain;
-  bool is_configured = false;  ///< the instance's sluice.yml exists
+  bool is_configured = false;  ///< the instance's sluice.yml exists, and needs no change
   bool is_alone = true;        ///< the configuration is that of a single server
   bool is_member = false;      ///< of elections; an edge replica is neither
   bool has_services = true;

@@ -177,6 +177,7 @@ Result<void> ProtectSteps::run(Step step) {
 
 /// Writes sluice.yml last, because that file makes the instance exist.
 Result<void> ProtectSteps::write_configuration() {
+  if (!a_.new_config_text.empty()) return write_text_file(instance_.config_file(), a_.new_config_text, 0600);
   TRY(make_private_directory(instance_.config_dir()));
   TRY(install_key(a_));
   if (a_.has_credentials)

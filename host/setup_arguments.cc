@@ -21,7 +21,7 @@ namespace sluice::host {
 BOOST_DESCRIBE_STRUCT(SetupArguments, (),
                       (name, directory, hosts, edge_hosts, local, backup, owner, port, proxy_port,
                        proxy_target, health_check, run_on, services, environment, application,
-                       has_credentials, retention))
+                       has_credentials, retention, alerts))
 
 namespace {
 
@@ -106,6 +106,7 @@ void SetupArguments::fill_from(const SetupArguments& earlier) {
   const bool has_command = !application.empty();
   const bool has_services = !services.empty();
   retention.insert(earlier.retention.begin(), earlier.retention.end());
+  alerts.insert(earlier.alerts.begin(), earlier.alerts.end());
   boost::mp11::mp_for_each<SetupMembers>([&](auto member) {
     auto& own = this->*member.pointer;
     if (own == std::remove_reference_t<decltype(own)>()) own = earlier.*member.pointer;
@@ -118,6 +119,37 @@ std::string retention_lines(const RetentionArguments& arguments) {
   std::string lines;
   for (const auto& [key, value] : arguments) lines += yaml_line(("  " + key).c_str(), value);
   return lines;
+}
+
+std::string alert_lines(const AlertArguments& arguments) {
+  std::string lines;
+  for (const auto& [key, value] : arguments) lines += yaml_line(key.c_str(), value);
+  return lines;
+}
+
+std::string describe_alerts(const AlertConfig& alerts, const std::string& command) {
+  if (!alerts.heartbeat_url.empty())
+    return "Sluice requests the heartbeat URL while all is well, and reports problems to it.";
+  return fmt::format(
+      "Nobody will be told if {}. To change that, run `{} --heartbeat-url URL`, with a URL from Healthchecks "
+      "or Uptime Kuma.",
+      alerts.command.empty() ? "the backup fails" : "this machine dies", command);
+}
+
+Result<void> check_heartbeat_is_unshared(const std::string& url, const std::string& own_file,
+                                         const std::string& root) {
+  std::vector<std::string> files{root + kConfigDirectory + "/volumes.yml", Instance{"", root}.config_file()};
+  for (const Instance& instance : installed_instances(root)) files.push_back(instance.config_file());
+  for (const std::string& file : files) {
+    Config other;
+    load_yaml(value_or(read_text_file(file), "", "most machines have only some of these files"), other);
+    if (!url.empty() && file != own_file && other.alerts.heartbeat_url == url)
+      return make_error(
+          Errc::invalid_argument,
+          file +
+              " has the same heartbeat URL, so one could hide the failure of the other; create another URL");
+  }
+  return {};
 }
 
 std::string node_config(const SetupArguments& a, const std::string& host, NodeKind kind) {
@@ -133,7 +165,7 @@ std::string node_config(const SetupArguments& a, const std::string& host, NodeKi
     text +=
         "backup:\n" + yaml_line("  url", a.backup) + "  key-file: " + instance.config_dir() + "/backup.key\n";
     if (a.has_credentials) text += "  credentials-file: " + instance.config_dir() + "/credentials\n";
-    text += retention_lines(a.retention);
+    text += retention_lines(a.retention) + alert_lines(a.alerts);
   }
   text += yaml_line("local", boost::join(a.local, ","));
   if (!a.proxy_target.empty() && kind == NodeKind::member) text += "sync-wait: response\n";
@@ -177,8 +209,8 @@ Result<std::optional<SetupArguments>> read_setup_arguments(const std::string& di
   if (!path_exists(path)) return std::optional<SetupArguments>();
   TRY_ASSIGN(const std::string text, read_text_file(path));
   boost::json::value stored = net::parse_json(text);
-  if (stored.is_object())
-    stored.as_object().emplace("retention", boost::json::object());  // version 0.2 had none
+  for (const char* newer : {"retention", "alerts"})  // than version 0.2
+    if (stored.is_object()) stored.as_object().emplace(newer, boost::json::object());
   const auto arguments = boost::json::try_value_to<SetupArguments>(stored);
   if (arguments.has_value()) return std::optional(*arguments);
   return make_error(Errc::corrupt, path + " is damaged; remove it, and give all arguments again");

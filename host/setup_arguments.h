@@ -16,6 +16,17 @@ using RetentionArguments = std::map<std::string, std::string>;
 /// The lines of that section.
 std::string retention_lines(const RetentionArguments& arguments);
 
+/// The values of --heartbeat-url and --alert-command, by the names of their settings.
+using AlertArguments = std::map<std::string, std::string>;
+/// The lines of those settings.
+std::string alert_lines(const AlertArguments& arguments);
+/// The last sentence of a command that sets Sluice up. `command` would take those flags.
+std::string describe_alerts(const AlertConfig& alerts, const std::string& command);
+/// Refuses a heartbeat URL that a configuration on this machine other than `own_file` has, because the
+/// healthy one would hide the other. `root` is Instance::root.
+Result<void> check_heartbeat_is_unshared(const std::string& url, const std::string& own_file,
+                                         const std::string& root = "");
+
 /// Each member is empty or 0 unless it was given.
 struct SetupArguments {
   std::string name;       ///< of the instance
@@ -35,6 +46,7 @@ struct SetupArguments {
   std::vector<std::string> application;
   bool has_credentials = false;  ///< the configuration's directory has the file `credentials`
   RetentionArguments retention;
+  AlertArguments alerts;
   std::string root{};  ///< see Instance::root
 
   Instance instance() const { return {name, root}; }

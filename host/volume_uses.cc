@@ -4,7 +4,6 @@
 #include <fstream>
 #include <regex>
 
-#include "api/missing_changes.h"
 #include "base/os.h"
 #include "process/processes.h"
 
@@ -39,22 +38,6 @@ VolumeUses find_volume_uses(const std::string& mountpoint) {
     }
   }
   return uses;
-}
-
-std::vector<Problem> volume_problems(const LocalNode& volume) {
-  std::vector<Problem> problems;
-  if (!volume.is_volume) return problems;
-  VolumeUses uses = find_volume_uses(volume.mountpoint);
-  if (volume.is_idle_volume) uses.lost.merge(uses.working);
-  if (!uses.lost.empty())
-    problems.push_back(
-        {Severity::error, fmt::format("these containers have lost the volume: {}", fmt::join(uses.lost, " ")),
-         "restart them, as with `docker restart`; `journalctl -u sluice-volumes` has the cause"});
-  if (const auto missing = find_missing_changes(parent_directory(volume.mountpoint) + "/data");
-      missing && volume.is_idle_volume)
-    problems.push_back(*missing);
-  for (Problem& problem : problems) problem.node = volume.name;
-  return problems;
 }
 
 }  // namespace sluice::host

@@ -3,10 +3,6 @@
 
 #include <set>
 #include <string>
-#include <vector>
-
-#include "api/cluster_status.h"
-#include "host/local_node.h"
 
 namespace sluice::host {
 
@@ -18,9 +14,5 @@ struct VolumeUses {
   bool empty() const { return working.empty() && lost.empty(); }
 };
 VolumeUses find_volume_uses(const std::string& mountpoint);
-
-/// What the volume's node cannot report, because it is not running or does not see the containers. Empty for
-/// a node that is no volume.
-std::vector<Problem> volume_problems(const LocalNode& volume);
 
 }  // namespace sluice::host

@@ -44,6 +44,13 @@ std::vector<std::string> other_processes() {
 
 // A line is like "0::/system.slice/gitea.service". A container's own systemd can have a unit of the same name
 // further down, so only the first name that is no slice counts.
+std::string process_status(const std::string& process, const std::string& key) {
+  std::ifstream status("/proc/" + process + "/status");
+  for (std::string line; std::getline(status, line);)
+    if (line.starts_with(key + ":\t")) return line.substr(key.size() + 2);
+  return {};
+}
+
 bool is_in_unit(const std::string& process, const Units& units) {
   std::ifstream groups("/proc/" + process + "/cgroup");
   for (std::string line; std::getline(groups, line);) {

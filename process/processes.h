@@ -21,6 +21,8 @@ Result<std::string> run_tool(const std::vector<std::string>& argv,
 
 /// The processes that /proc lists, except this one.
 std::vector<std::string> other_processes();
+/// The value of a line "KEY:\tVALUE" of /proc/PROCESS/status, or "".
+std::string process_status(const std::string& process, const std::string& key);
 /// True if `process` is in the control group of one of the `units`.
 bool is_in_unit(const std::string& process, const Units& units);
 /// True if `process` has another root directory than this one.

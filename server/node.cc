@@ -11,6 +11,7 @@
 #include <limits>
 #include <thread>
 
+#include "api/alerter.h"
 #include "base/log.h"
 #include "base/mounts.h"
 #include "cluster/lease/lease.h"
@@ -28,6 +29,7 @@
 #include "server/maintenance/maintenance.h"
 #include "server/maintenance/scrub.h"
 #include "server/maintenance/volume_stamper.h"
+#include "server/overview/node_probe.h"
 #include "server/overview/status_sampler.h"
 #include "server/proxy/node_proxy.h"
 #include "server/roles/elector.h"
@@ -134,6 +136,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
 
   // ApiNode
   StatusHistory history() override { return sampler_.history(); }
+  std::vector<Problem> probe() override;
   net::Credentials credentials() const override { return secrets_->credentials(); }
   Result<void> upgrade() override;
   Result<void> stop_application_manually(StopPurpose purpose) override;
@@ -180,6 +183,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
                      std::function<Result<void>(storage::MountAccess&)> before_serving);
   NodeFiles::Sources file_sources();
   NodeStatus basic_status() const;
+  Alerter::Observation observe_cluster();
   bool is_primary() const;
   void schedule_maintenance();
   void maintain();
@@ -243,6 +247,8 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Scheduler maintenance_{"maintenance", 1, [this](const std::string&) { maintain(); }};
   Scrubber scrubber_;
   StatusSampler sampler_;
+  std::optional<NodeProbe> probe_;
+  std::optional<Alerter> alerter_;  // if it has a receiver; the service reports for all volumes
   ConnectionWatch watch_;
   StartupPromotion promotion_;
   bool follows_first_start_ = false;  // the application starts after that of the primary
@@ -377,6 +383,10 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   sampler_.start(
       {[this] { return summary(); },
        [this] { return measure_lag(roles_->now()->replicas(), *store_, system_clock().wall_ms()); }});
+  probe_.emplace(config_, *store_);
+  if (config_.alerts.is_set() && !config_.volume)
+    alerter_.emplace(config_.alerts, config_.name.empty() ? hostname_ : config_.name + " on " + hostname_,
+                     store_->data_dir() + "/reported-problems", [this] { return observe_cluster(); });
   roles_->on_change([this](const std::shared_ptr<ServingRole>& next) { role_changed(next); });
   roles_->serve(*mount_);
   notifier_.start(mount_->access());
@@ -397,6 +407,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   storage::refresh_held(*store_, mount_->access(), held);
   if (primary != nullptr && (!elector_ || remains_primary_)) primary->start_forwarding(mount_->access());
   application_->start([this] { return elector_ ? elector_->run_period() : roles_->run_period(); });
+  if (alerter_) alerter_->start();
   has_started_ = true;
   LOG_INFO("{} {} serves {} from {}, API on {}", role == Role::primary ? "primary" : "replica", hostname_,
            config_.mountpoint, config_.data_dir,
@@ -890,6 +901,21 @@ NodeStatus NodeImpl::basic_status() const {
   return s;
 }
 
+std::vector<Problem> NodeImpl::probe() {
+  std::vector<Problem> problems = probe_->run();
+  if (alerter_) std::ranges::copy(alerter_->problems(), std::back_inserter(problems));
+  return problems;
+}
+
+// The primary reports for the whole cluster, so that no healthy node hides a dead one. A node that knows of
+// no primary reports that itself.
+Alerter::Observation NodeImpl::observe_cluster() {
+  ClusterStatus status = api_.overview(Api::Scope::cluster);
+  const bool is_responsible =
+      status.nodes.front().is_primary || std::ranges::none_of(status.nodes, &ClusterNode::is_primary);
+  return {{std::move(status)}, is_responsible};
+}
+
 NodeStatus NodeImpl::summary() const {
   const auto role = roles_->now();
   NodeStatus s = basic_status();
@@ -1056,6 +1082,7 @@ void NodeImpl::await_lease_for_last_uploads() {
 
 Result<void> NodeImpl::stop() {
   if (std::exchange(stopped_, true)) return {};
+  if (alerter_) alerter_->stop();
   if (!config_.volume) await_lease_for_last_uploads();  // the service starts a volume again instead
   if (overlap_) overlap_->stop();
   if (has_started_ && config_.run_on == RunOn::primary) stop_application();
@@ -1072,6 +1099,7 @@ Result<void> NodeImpl::stop() {
                     "upload them; keep its data directory"));
   secrets_->on_reload([] {});
   if (http_) http_->stop();
+  if (probe_) probe_->stop();
   if (application_) application_->stop();
   if (proxy_) proxy_->stop();
   watermarks_.stop();

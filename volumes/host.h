@@ -42,7 +42,7 @@ struct VolumeHost {
   /// directory below the mount.
   std::string engine_path_of(const std::string& name) const { return ready_link_of(name) + "/mount"; }
   /// A symbolic link to the service's socket, for commands.
-  std::string service_link() const { return directory + "/.service"; }
+  std::string service_link() const { return directory + host::kVolumeServiceLink; }
   /// The node's API. The path omits the name, which may be too long for a socket.
   std::string socket_of(const std::string& name) const;
 };

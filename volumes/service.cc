@@ -6,9 +6,11 @@
 #include <filesystem>
 #include <sstream>
 
+#include "api/alerter.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "config/environment_file.h"
+#include "host/machine_status.h"
 #include "net/http_server.h"
 #include "net/json_text.h"
 #include "process/app_runner.h"
@@ -29,9 +31,12 @@ constexpr auto kStopWait = std::chrono::seconds(60);
 /// Thread-safe.
 class VolumeService final : public net::HttpHandler {
  public:
-  explicit VolumeService(VolumeHost host) : host_(std::move(host)) {}
+  VolumeService(VolumeHost host, const AlertConfig& alerts)
+      : host_(std::move(host)),
+        alerter_(alerts, "the volumes on " + machine_hostname(), host_.directory + "/.reported-problems",
+                 [this] { return observe(); }) {}
 
-  /// Does not contact the bucket. A damaged volume affects no other.
+  /// Does not contact the bucket. A damaged volume affects no other. Starts the alerts.
   Result<void> load() EXCLUDES(mutex_);
   net::Route route(const net::ServerRequest& request) override;
   Volumes all() const EXCLUDES(mutex_) {
@@ -47,10 +52,12 @@ class VolumeService final : public net::HttpHandler {
   Result<void> remove(const std::string& name, ContainerVolume& volume, bool everywhere) EXCLUDES(mutex_);
   json::object describe(const std::string& name, const ContainerVolume& volume) const;
   std::string metrics() const;
+  Alerter::Observation observe() const;
 
   const VolumeHost host_;
   mutable Mutex mutex_{"VolumeService"};
   Volumes volumes_ GUARDED_BY(mutex_);
+  Alerter alerter_;
 };
 
 Result<void> VolumeService::load() {
@@ -62,11 +69,44 @@ Result<void> VolumeService::load() {
     if (volume.has_value()) volumes_[entry.name] = std::move(*volume);
     if (volume.has_error()) LOG_ERROR("{}", volume.error().message);
   }
+  alerter_.start();
   return {};
+}
+
+// One heartbeat covers all volumes, also those that this service could not load.
+Alerter::Observation VolumeService::observe() const {
+  const Volumes volumes = all();
+  std::set<std::string> names;
+  for (const auto& [name, volume] : volumes) names.insert(name);
+  for (const DirEntry& entry :
+       value_or(real_file_system().list(host_.directory), {}, "the loaded volumes remain"))
+    if (!entry.name.starts_with('.') && host::path_exists(host_.data_dir_of(entry.name)))
+      names.insert(entry.name);
+  Alerter::Observation seen;
+  for (const std::string& name : names) {
+    const bool is_loaded = volumes.contains(name);
+    const Result<std::string> text = is_loaded ? volumes.at(name)->get("/v1/cluster")
+                                               : make_error(Errc::corrupt, "its directory is damaged");
+    host::LocalNode node;
+    node.name = name;
+    node.mountpoint = host_.mountpoint_of(name);
+    node.is_volume = true;
+    node.is_idle_volume = text.has_error() && is_loaded && volumes.at(name)->user_count() == 0;
+    seen.instances.push_back(
+        host::complete_status(node, text.has_value() ? parse_cluster_status(*text) : text.error()));
+    for (Problem& problem : seen.instances.back().problems) problem.node = name;
+  }
+  return seen;
 }
 
 net::Route VolumeService::route(const net::ServerRequest& request) {
   if (request.path == std::vector<std::string>{"metrics"}) return metrics_route();
+  if (request.path == std::vector<std::string>{"alerts"}) {
+    net::Route route;
+    route.response.content_type = "text/plain";
+    for (const Problem& problem : alerter_.problems()) route.response.body += problem.message + "\n";
+    return route;
+  }
   const auto handle = [this](const net::ServerRequest& one) {
     const json::value body = net::parse_json(one.body);
     const std::string name = net::json_text(body, "/Name");
@@ -105,6 +145,8 @@ Result<json::object> VolumeService::call(const std::string& method, const std::s
     for (const auto& [one, volume] : volumes) list.push_back(describe(one, *volume));
     return json::object{{"Volumes", std::move(list)}};
   }
+  // Docker repeats an interrupted request without its body.
+  if (name.empty()) return make_error(Errc::unavailable, "the service has restarted during this request; try again");
   if (!volumes.contains(name)) {
     if (method == "VolumeDriver.Unmount" || method == "VolumeDriver.Remove") return done;
     return make_error(Errc::not_found, "no such volume");
@@ -239,7 +281,7 @@ Result<void> serve_volumes(const VolumeServiceOptions& options) {
     server.release()->serve(*handler);
     return {};
   };
-  auto* const service = new VolumeService(host);
+  auto* const service = new VolumeService(host, config.alerts);
   TRY(service->load());
   if (!options.metrics_address.empty()) {
     net::HttpServerOptions port;

@@ -61,11 +61,33 @@ Result<void> HeartbeatWriter::write(std::int64_t lag_ms, When when) {
                       inherited_};
   for (const auto& [name, end] : ends)
     if (end) heartbeat.inventory[name] = *end;
-  if (MutexLock lock(mutex_); when == When::if_inventory_changed && heartbeat.inventory == stored_) return {};
-  TRY(write_heartbeat(remote_, heartbeat));
+  if (MutexLock lock(mutex_);
+      when == When::if_inventory_changed && heartbeat.inventory == stored_ && written_at_)
+    return {};
+  const Result<void> written = write_heartbeat(remote_, heartbeat);
   MutexLock lock(mutex_);
+  error_ = written.has_error() ? written.error().message : "";
+  TRY(written);
   stored_ = std::move(heartbeat.inventory);
+  written_at_ = local_.clock().now();
   return {};
+}
+
+std::string HeartbeatWriter::write_doubt() const {
+  constexpr auto kTimeForOneWrite = std::chrono::seconds(30);
+  MutexLock lock(mutex_);
+  if (!error_.empty()) return error_;
+  if (!written_at_) return "the store has taken no test write since this node became the primary";
+  const auto age = std::chrono::duration_cast<std::chrono::seconds>(local_.clock().now() - *written_at_);
+  if (age < std::chrono::milliseconds(policy_.heartbeat_interval_ms()) + kTimeForOneWrite) return {};
+  return fmt::format("the store has taken no test write for {} s", age.count());
+}
+
+bool HeartbeatWriter::has_vanished() {
+  MutexLock writing(write_mutex_);
+  if (MutexLock lock(mutex_); !written_at_) return false;
+  const auto stored = read_heartbeat(remote_);
+  return stored.has_value() && !*stored;
 }
 
 }  // namespace sluice::backup

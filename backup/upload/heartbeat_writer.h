@@ -36,8 +36,12 @@ class HeartbeatWriter {
   std::uint64_t stored_end(const std::string& name) const EXCLUDES(mutex_);
 
   enum class When { always, if_inventory_changed };
-  /// `lag_ms` is BackupStatus::lag_ms.
+  /// `lag_ms` is BackupStatus::lag_ms. The first call always writes.
   Result<void> write(std::int64_t lag_ms, When when) EXCLUDES(write_mutex_, mutex_);
+  /// See BackupStatus::write_doubt. Does not block.
+  std::string write_doubt() const EXCLUDES(mutex_);
+  /// True if the store no longer has the heartbeat that this term has written. Takes one request.
+  bool has_vanished() EXCLUDES(write_mutex_, mutex_);
 
  private:
   bool is_still_held(const std::string& name) const;
@@ -51,6 +55,8 @@ class HeartbeatWriter {
   Inventory inherited_ GUARDED_BY(write_mutex_);  ///< applies to each name until ends_() has it
   mutable Mutex mutex_{"HeartbeatWriter"};
   Inventory stored_ GUARDED_BY(mutex_);
+  std::optional<MonotonicTime> written_at_ GUARDED_BY(mutex_);
+  std::string error_ GUARDED_BY(mutex_);  ///< of the last write
 };
 
 }  // namespace sluice::backup

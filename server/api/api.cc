@@ -333,8 +333,8 @@ std::shared_ptr<ApiRole> Api::current_role() const {
 
 // ---- the node and the cluster ----
 
-NodeStatus Api::node_status(const Call& call, NodeStatus (ApiNode::*get)() const) const {
-  if (call.role != nullptr) return (node_.*get)();
+NodeStatus Api::node_status(const ApiRole* role, NodeStatus (ApiNode::*get)() const) const {
+  if (role != nullptr) return (node_.*get)();
   MutexLock lock(mutex_);
   return starting_status_;
 }
@@ -348,7 +348,7 @@ Api::Response Api::health(const Call&) {
 }
 
 Api::Response Api::ready(const Call& call) {
-  const NodeStatus summary = node_status(call, &ApiNode::summary);
+  const NodeStatus summary = node_status(call.role, &ApiNode::summary);
   if (!summary.ready()) return net::error_response(503, "not ready", summary.not_ready_reason());
   if (flag(call.request, "reachable") && node_.election() != nullptr) {
     const Result<void> reached = node_.election()->was_reached();
@@ -369,21 +369,27 @@ Api::Response Api::primary(const Call&) {
 }
 
 Api::Response Api::status(const Call& call) {
-  return text_response(status_json(node_status(call, &ApiNode::status)));
+  return text_response(status_json(node_status(call.role, &ApiNode::status)));
 }
 
 Api::Response Api::metrics(const Call& call) {
-  net::ServerResponse response = text_response(metrics_text(node_status(call, &ApiNode::status)));
+  net::ServerResponse response = text_response(metrics_text(node_status(call.role, &ApiNode::status)));
   response.content_type = "text/plain; version=0.0.4; charset=utf-8";
   return response;
 }
 
-Api::Response Api::cluster(const Call& call) {
-  const NodeStatus own = node_status(call, &ApiNode::status);
+ClusterStatus Api::overview(Scope scope) {
+  const std::shared_ptr<ApiRole> role = current_role();
+  std::vector<Problem> probed = role != nullptr ? node_.probe() : std::vector<Problem>();
+  NodeStatus own = node_status(role.get(), &ApiNode::status);
+  own.probed_problems = std::move(probed);
   ClusterStatus view =
-      local_view(own, call.role != nullptr ? node_.history() : StatusHistory(), system_clock().wall_ms());
-  if (!flag(call.request, "local")) view = merge_views(std::move(view), ask_peers(own, node_.credentials()));
-  return text_response(cluster_json(view));
+      local_view(own, role != nullptr ? node_.history() : StatusHistory(), system_clock().wall_ms());
+  return scope == Scope::node ? view : merge_views(std::move(view), ask_peers(own, node_.credentials()));
+}
+
+Api::Response Api::cluster(const Call& call) {
+  return text_response(cluster_json(overview(flag(call.request, "local") ? Scope::node : Scope::cluster)));
 }
 
 // ?after.app.db=TXID resumes after that change set of app.db.

@@ -84,6 +84,8 @@ class ApiNode {
   /// Like status(), without per-database data and without file I/O.
   virtual NodeStatus summary() const = 0;
   virtual StatusHistory history() = 0;
+  /// The problems that only a trial shows (server/overview/node_probe.h), and those of the alerts. Blocks.
+  virtual std::vector<Problem> probe() { return {}; }
   /// For requests to other nodes.
   virtual net::Credentials credentials() const = 0;
   /// Requests a hot restart into the installed executable, without blocking. Errc::unsupported without hot
@@ -142,6 +144,10 @@ class Api final : public net::HttpHandler {
 
   net::Route route(const net::ServerRequest& request) override;
 
+  enum class Scope { node, cluster };
+  /// The content of /v1/cluster. Blocks.
+  ClusterStatus overview(Scope scope) EXCLUDES(mutex_);
+
  private:
   struct Endpoint;
   struct Call {
@@ -154,7 +160,7 @@ class Api final : public net::HttpHandler {
   static const Endpoint* find_endpoint(const net::ServerRequest& request);
   net::Route route_admitted(const Endpoint& endpoint, const net::ServerRequest& request, const Grant& grant);
   std::shared_ptr<ApiRole> current_role() const EXCLUDES(mutex_);
-  NodeStatus node_status(const Call& call, NodeStatus (ApiNode::*get)() const) const EXCLUDES(mutex_);
+  NodeStatus node_status(const ApiRole* role, NodeStatus (ApiNode::*get)() const) const EXCLUDES(mutex_);
   Result<std::shared_ptr<storage::Database>> find(const std::string& name);
   Result<std::shared_ptr<storage::Database>> captured_database(const Call& call);
   Result<VerifyReport> verify_and_repair(const Call& call, storage::Database& database,

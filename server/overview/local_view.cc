@@ -71,6 +71,7 @@ ClusterStatus local_view(const NodeStatus& status, const StatusHistory& history,
   ClusterStatus view;
   view.time_ms = now_ms;
   view.instance = status.instance;
+  view.directory = status.mountpoint;
   view.file_count = status.files;
   view.is_restore_failing = !status.pending_error.empty();
   view.problems = find_problems(status, now_ms);

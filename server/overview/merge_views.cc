@@ -63,8 +63,11 @@ void add_silent_peer(ClusterStatus& all, const std::string& url, const Error& er
     // member too.
     const bool is_missed = has_primary_report && node.is_member && node.state != NodeState::connected;
     if (error.code == Errc::unsupported && !is_missed) continue;
-    Problem problem{Severity::warning, "the node gives no report: " + error.message,
-                    "check that it is not frozen, and check its advertised URL and its credentials", node.id,
+    Problem problem{ProblemKind::no_status,
+                    Severity::warning,
+                    "the node gives no report: " + error.message,
+                    "check that it is not frozen, and check its advertised URL and its credentials",
+                    node.id,
                     node.name};
     if (error.code == Errc::unavailable && node.state != NodeState::connected) {
       node.state = NodeState::unreachable;
@@ -81,21 +84,25 @@ void add_cluster_problems(ClusterStatus& all) {
   const auto leads = [](const ClusterNode& node) { return node.is_primary || node.is_follower; };
   if (std::ranges::none_of(all.nodes, leads))
     all.problems.insert(all.problems.begin(),
-                        {Severity::error, "no primary is known to be running",
+                        {ProblemKind::no_primary, Severity::error, "no primary is known to be running",
                          "see the problems below; with a lease store, an election takes about one TTL"});
+  if (all.nodes.size() == 1 && all.nodes.front().is_primary && all.backups.empty())
+    all.problems.push_back({ProblemKind::no_copy, Severity::warning,
+                            "only this node has the data: it has no backup, and no replica is connected",
+                            "start it with --backup URL, or start a replica"});
   const bool expects_one_instance = std::ranges::count(all.nodes, "primary", &ClusterNode::run_on) != 0;
   for (const ClusterNode& node : all.nodes) {
     if (expects_one_instance && node.run_on == "all")
-      all.problems.push_back({Severity::error,
+      all.problems.push_back({ProblemKind::configuration, Severity::error,
                               "the node has `run-on: all` while others have `primary`, so several instances "
                               "of the application can run",
                               "give all nodes the same setting, and restart those that you change", node.id});
     if (node.state == NodeState::disconnected && !node.upstream_id.empty())
-      all.problems.push_back({Severity::warning, "the replica has disconnected",
+      all.problems.push_back({ProblemKind::replication, Severity::warning, "the replica has disconnected",
                               "run `sluice status` there; if it was removed, this warning ends after an hour",
                               node.id});
     else if (node.lag_ms > kLongLag_ms && node.state != NodeState::not_ready)
-      all.problems.push_back({Severity::warning,
+      all.problems.push_back({ProblemKind::replication, Severity::warning,
                               fmt::format("the replica is {} s behind", *node.lag_ms / 1000),
                               "check its disk, its network and its log", node.id});
   }

@@ -1,4 +1,5 @@
-// Shows the JSON of /v1/cluster. Strings from the cluster only ever become text nodes.
+// Shows the JSON of a node's /v1/cluster, or of /v1/machine of `sluice status --page`.
+// Strings from the cluster only ever become text nodes.
 "use strict";
 
 const byId = id => document.getElementById(id);
@@ -157,12 +158,39 @@ function showVerdict(tone, text) {
   document.title = `${text} · Sluice`;
 }
 
+function toneOf(problems) {
+  return ["error", "warning"].find(severity => problems.some(problem => problem.severity === severity)) ?? "ok";
+}
+
+const problemCount = problems => problems.length === 0 ? "No problems" : count(problems.length, "problem");
+let chosenInstance = null;  // its name
+
+function showMachine(machine) {
+  const {instances} = machine;
+  const chosen = instances.find(one => one.instance === chosenInstance) ?? instances.find(one => one.problems.length !== 0) ?? instances[0];
+  chosenInstance = chosen?.instance;
+  const choose = one => {
+    chosenInstance = one.instance;
+    choice = null;
+    showMachine(machine);
+  };
+  const problems = instances.flatMap(one => one.problems);
+  showVerdict(toneOf(problems), problemCount(problems));
+  byId("summary").replaceChildren(untrusted(machine.summary));
+  byId("machine").hidden = instances.length < 2;
+  byId("instances").replaceChildren(table(["Instance", "State", "Directory", "Data"], instances.map(one => [
+    Object.assign(element("button", "", untrusted(one.instance)), {onclick: () => choose(one), disabled: one === chosen}),
+    badge(toneOf(one.problems), problemCount(one.problems)), untrusted(one.directory ?? ""), untrusted(one.summary ?? ""),
+  ]), ""));
+  byId("problems").replaceChildren(...(chosen?.problems ?? []).map(problemCard));
+  document.querySelector("main").classList.toggle("without-node", !chosen?.nodes.length);
+  if (chosen?.nodes.length) show(chosen);
+}
+
 function show(status) {
-  const {problems, databases} = status;
+  const {databases} = status;
   const nodes = [...status.nodes].sort((a, b) => b.is_primary - a.is_primary || a.name.localeCompare(b.name));
-  showVerdict(problems[0]?.severity ?? "ok", problems.length === 0 ? "No problems" : count(problems.length, "problem"));
   byId("source").replaceChildren("Seen from ", untrusted(status.nodes[0].name), ` at ${new Date(status.time_ms).toLocaleTimeString()}`);
-  byId("problems").replaceChildren(...problems.map(problemCard));
   showRestorePoints(status);
   byId("nodes").replaceChildren(topology(nodes));
   byId("lag").replaceChildren(lagChart(nodes, status.lag_interval_ms));
@@ -182,16 +210,17 @@ function show(status) {
 
 // Returns false if the node needs another token.
 async function refresh() {
-  const token = sessionStorage.getItem("token");
+  const linkToken = location.hash.slice(1);  // a browser sends that part of a link to no server
+  const token = linkToken || sessionStorage.getItem("token");
   const main = document.querySelector("main");
   let failure = "";
   let needsToken = false;
   let body;
   try {
-    const response = await fetch("v1/cluster", {headers: token ? {Authorization: `Bearer ${token}`} : {}, signal: AbortSignal.timeout(15000)});
+    const response = await fetch(linkToken ? "v1/machine" : "v1/cluster", {headers: token ? {Authorization: `Bearer ${token}`} : {}, signal: AbortSignal.timeout(15000)});
     body = await response.json();
-    needsToken = response.headers.has("WWW-Authenticate") || (response.status === 403 && token !== null);
-    if (response.ok) show(body);
+    needsToken = response.headers.has("WWW-Authenticate") || (response.status === 403 && token !== null && !linkToken);
+    if (response.ok) showMachine(linkToken ? body : {summary: body.summary, instances: [body]});
     else failure = body.message;
   } catch (error) {
     const unanswered = body === undefined;

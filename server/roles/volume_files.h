@@ -7,6 +7,7 @@
 //   finished
 #pragma once
 
+#include "api/missing_changes.h"
 #include "base/mutex.h"
 #include "cluster/election/election.h"
 #include "config/config.h"
@@ -19,7 +20,7 @@ namespace sluice::server {
 /// Thread-safe. All methods but remember() block on the disk.
 class VolumeFiles {
  public:
-  static constexpr const char* kActive = "/volume-active";
+  static constexpr const char* kActive = kActiveVolumeFile;
   static constexpr const char* kHolder = "/volume-holder";
   static constexpr const char* kLease = "/volume-lease";
   static constexpr const char* kRecord = "/volume-record";

@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "api/application_status.h"
+#include "api/cluster_status.h"
 #include "backup/status.h"
 #include "cluster/election/election.h"
 #include "fuse/orphans/file_holders.h"
@@ -105,6 +106,7 @@ struct NodeStatus {
   std::size_t pending_databases = 0;  ///< that a recovery has yet to download, although the node serves
   std::string pending_error{};        ///< of one of those downloads
   bool is_recovery_failing = false;
+  std::vector<Problem> probed_problems{};  ///< only for the overview; see ApiNode::probe()
 
   bool has_broken_disk() const {
     return election && election->disk.state == cluster::DiskHealth::State::broken;

@@ -1,13 +1,15 @@
 """The status page in headless Chromium. SLUICE_SCREENSHOTS=DIRECTORY keeps a picture of each state."""
 
 import os
+import shlex
 import shutil
 import subprocess
+import tempfile
 
 from backup_case import add_rows, dump
-from cases import BINARY, ROOT, ClusterCase, as_root, connect, settled_position, wait_until
+from cases import BINARY, OTHER_USER, ROOT, ClusterCase, as_root, connect, settled_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
-from nodes import detach
+from nodes import DIE_WITH_PARENT, detach, user_prefix
 from selenium import webdriver
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
@@ -27,14 +29,22 @@ class Page(ClusterCase):
 
     def setUp(self):
         super().setUp()
+        self.browser = self.start_browser(ROOT)
+
+    def start_browser(self, user):
+        home = tempfile.mkdtemp(dir=self.root)
+        os.chown(home, user, user)
         options = webdriver.ChromeOptions()
         options.binary_location = shutil.which("chromium")
         for flag in ("headless", "no-sandbox", "disable-gpu", "disable-background-networking", "disable-component-update", "hide-scrollbars",
-                     "window-size=1200,1000", f"user-data-dir={self.root}/browser"):
+                     "window-size=1200,1000", f"user-data-dir={home}/browser"):
             options.add_argument("--" + flag)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-        self.browser = webdriver.Chrome(service=Service(shutil.which("chromedriver")), options=options)
-        self.addCleanup(self.browser.quit)
+        driver = self.file(os.path.basename(home) + ".sh", f'#!/bin/sh\nHOME={home} exec {shlex.join(user_prefix(user))} chromedriver "$@"\n')
+        os.chmod(driver, 0o755)
+        browser = webdriver.Chrome(service=Service(driver), options=options)
+        self.addCleanup(browser.quit)
+        return browser
 
     def text(self, selector):
         return self.browser.execute_script("return document.querySelector(arguments[0]).innerText", selector)
@@ -139,6 +149,32 @@ class Page(ClusterCase):
 
         third.kill()
         self.wait_for("#failure", "does not answer")
+
+    def test_ordinary_user_sees_the_whole_machine_only_with_the_link(self):
+        nodes = [self.node(name, extra=["--backup", f"file://{self.root}/{name}-backup", "--set", "name=" + name]) for name in ("shop", "wiki")]
+        for node in nodes:
+            add_rows(node.path(node.name + ".db"))
+        page = subprocess.Popen([*DIE_WITH_PARENT, BINARY, "status", "--page"], stdout=subprocess.PIPE, text=True)
+        self.addCleanup(page.communicate)
+        self.addCleanup(page.kill)
+        link = next(line for line in page.stdout if "http://" in line).split()[-1]
+        for address in nodes[0].url, link.split("#")[0] + "#wrong":
+            self.browser = self.start_browser(OTHER_USER)
+            self.browser.get(address)
+            self.wait_for("#verdict", "No status")
+            self.assertNotIn("shop", self.browser.page_source)
+
+        self.browser = self.start_browser(OTHER_USER)
+        self.browser.get(link)
+        self.wait_for("#verdict", "No problems")
+        self.wait_for("#summary", "Protected")
+        self.wait_for("#databases", "shop.db")
+        self.browser.execute_script("document.querySelectorAll('#instances button')[1].click()")
+        self.wait_for("#databases", "wiki.db")
+        os.symlink("/elsewhere.db", nodes[1].path("other.db"))
+        self.wait_for("#problems", "other.db is a link")
+        self.wait_for("#summary", "At risk")
+        self.screenshot("machine")
 
     def test_page_asks_for_a_token(self):
         node = self.node("primary", extra=["--access-file", self.file("access", "monitor right")])

@@ -21,7 +21,7 @@ foreach(case TwoApplications PackagedServices Refusals RelatedUnits Compose Inte
   set_tests_properties(deploy.protect.${case} PROPERTIES FIXTURES_REQUIRED images)
 endforeach()
 foreach(case Protect Unprotect Undo RestoreInPlace AddPoint Reboot ReplaceTheMachine GrowIntoACluster
-             StartAVolume StopAVolume CloneAVolume UndoAVolume RemoveAVolume MoveAVolume)
+             StartAVolume StopAVolume CloneAVolume UndoAVolume RemoveAVolume MoveAVolume AlertsOfAServer AlertsOfVolumes)
   sluice_command_test(deploy.adversities.${case} FULL TIMEOUT 2400 ENV ${env} COMMAND ${run} -m unittest adversities_test.${case})
   set_tests_properties(deploy.adversities.${case} PROPERTIES FIXTURES_REQUIRED images)
 endforeach()

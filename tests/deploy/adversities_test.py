@@ -18,6 +18,7 @@ import time
 
 import protect_test
 import volumes_test
+from heartbeats import Heartbeats
 from lan import NODES, WORKSTATION
 from nodes import wait_until
 from proxy import FORBIDDEN, Proxy
@@ -214,7 +215,7 @@ class Table(protect_test.ProtectCase):
                 wait_until(self.is_running, 15 + self.shutdown_s, lambda: "the application runs without the bucket\n" + self.logs())
         status, output = running.result()
         self.requests = self.bucket.requests
-        self.was_killed = status in (-9, 137)
+        self.was_killed = status in (-9, 137) or "the service has restarted during this request" in output
         if status != 0 and not self.was_killed:
             wait_until(self.is_running, 60, lambda: f"the application runs after\n{output}\n{self.logs()}")
             if not self.has_kept_promise():
@@ -492,6 +493,79 @@ class MoveAVolume(VolumeTable):
         self.assertEqual(self.state(name="node2"), self.wanted, self.logs())
         self.assertNotIn("may be missing", self.sh("sluice status", "node2"))
         return "done" if status == 0 else "refused"
+
+
+class Alerts:
+    """The operation is a write. Whenever that leaves data unprotected, or the application cannot work, `--check` must fail within a minute,
+    and the heartbeat must stop or report it. Otherwise both must say that all is well."""
+
+    def setUp(self):
+        super().setUp()
+        self.heartbeats = Heartbeats(self.store.host)
+        self.addCleanup(self.heartbeats.close)
+
+    def adversities(self):
+        both = ADD_ROWS, ADD_FILES
+        for name, data in ("nothing", both), ("no database", [ADD_FILES]), ("no files", [ADD_ROWS]):
+            yield name, data, contextlib.nullcontext("healthy")
+        for fault in "is down", "is slow", "refuses", "fails writes":
+            yield f"the bucket {fault}", both, self.faulty_bucket(fault, 0)
+        yield "no database, and the bucket is down", [ADD_FILES], self.faulty_bucket("is down", 0)
+        yield "a nearly full disk", both, self.full_disk()
+        for name, script in self.accidents().items():
+            yield name, both, self.accident(script)
+
+    @contextlib.contextmanager
+    def accident(self, script):
+        self.sh(script)
+        yield "without a write"
+
+    def check(self, adversity):
+        self.wait_for("sluice status --check && echo passes", "passes")
+        self.heartbeats.await_success()
+        with adversity as kind:
+            began = time.monotonic()
+            if kind != "without a write":
+                with contextlib.suppress(AssertionError):  # the disk may be full
+                    self.write()
+            if kind == "healthy":
+                self.assertRegex(self.sh("sluice status --check"), r"\AProtected: the bucket has everything")
+                self.heartbeats.await_success()
+                return "passes"
+            output = wait_until(lambda: (seen := attempt("sluice status --check", prefix=self.shell_on("node1")))[0] in (1, 2) and seen[1], 90, self.logs)
+            self.assertLess(time.monotonic() - began, 60, output)
+            first = len(self.heartbeats.signals)
+            time.sleep(5)  # five intervals, in which no success may come
+            self.assertNotIn(None, self.heartbeats.signals[first:], output)
+        return f"{output.splitlines()[:2]}, {'reported' if self.heartbeats.signals[first:] else 'no heartbeat'}"
+
+
+class AlertsOfAServer(Alerts, Table):
+    def prepare(self):
+        self.assertIn("Nobody will be told", self.sh(self.protect_command()))
+        self.assertIn("status 404", self.refused(f"sluice protect notes --heartbeat-url {self.heartbeats.url}-mistyped"))
+        self.sh(f"echo 'heartbeat-interval: 1s' >>/etc/sluice/notes/sluice.yml; sluice protect notes --heartbeat-url {self.heartbeats.url}")
+
+    def accidents(self):
+        return {"a deleted data directory": "rm -rf /var/lib/sluice-notes/* /srv/disk/.sluice*/*",
+                "a database that is only a link": f"cd {DIRECTORY}; mv notes.db /srv/disk; ln -s /srv/disk/notes.db",
+                "data of another user": f"chown -R 901 {DIRECTORY}/*",
+                "a mount that is gone": f"umount --lazy {DIRECTORY}",
+                "a stopped node": "systemctl stop sluice@notes",
+                "a frozen node": "pkill -STOP -x sluice",
+                "a service that cannot start": f"install -m 0 /dev/null {DIRECTORY}/unreadable; systemctl restart notes"}
+
+
+class AlertsOfVolumes(Alerts, VolumeTable):
+    def prepare(self):
+        self.sh(f"""sluice volumes install --backup '{self.url}' --heartbeat-url {self.heartbeats.url}
+                    echo 'heartbeat-interval: 1s' >>/etc/sluice/volumes.yml; systemctl restart sluice-volumes
+                    docker volume create --driver sluice copy; {self.RUN.format("healthy", "copy")}""")
+
+    def accidents(self):
+        return {"a deleted data directory": f"rm -rf {self.disk}/notes/data",
+                "a lost mount": "for signal in STOP KILL; do pkill -$signal -f '^[^ ]*sluice mount.*/notes/'; done",
+                "a stopped service": "systemctl stop sluice-volumes"}
 
 
 del Table, VolumeTable  # so that only their subclasses run

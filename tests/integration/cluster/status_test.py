@@ -28,7 +28,7 @@ class Overview(ClusterCase):
         add_rows(first.path("a.db"))
         settled_position(first, second, "a.db")
         for node in (first, second):
-            self.wait_for(node, r"\ANo problems.\n\nData: 1 database.*\n\nNODE.*\nnode0.* primary +ready.*\nnode1.* replica +ready")
+            self.wait_for(node, r"\AReplicated, without a backup.*\nNo problems.\n\nData: 1 database.*\n\nNODE.*\nnode0.* primary +ready.*\nnode1.* replica +ready")
 
         second.promote()
         self.wait_for(first, r"PRIMARY CHANGED.*\n\S+ +node0 +node1 +0\n")
@@ -36,7 +36,7 @@ class Overview(ClusterCase):
         # The primary commits without its replica, and dies.
         first.kill()
         add_rows(second.path("a.db"))
-        self.assertRegex(self.wait_for(second, "node0: the node is unreachable"), r"\AERROR.*\n +-> start it")
+        self.assertRegex(self.wait_for(second, "node0: the node is unreachable"), r"\AAt risk.*\nERROR.*\n +-> start it")
         wait_until(lambda: sum(member["in_sync"] for member in second.status()["election"]["members"]) == 1, 30, "node0 is out of sync")
         second.kill()
         first.start()
@@ -91,7 +91,7 @@ class Overview(ClusterCase):
         with subprocess.Popen([*DIE_WITH_PARENT, "timeout", "60", BINARY, "status", "--watch", "--url", node.url], text=True,
                               stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as watch:
             try:
-                for text, then in (("No problems.", node.stop), ("no connection", node.start), ("No problems.", node.stop)):
+                for text, then in (("At risk", node.stop), ("no connection", node.start), ("At risk", node.stop)):
                     self.assertTrue(any(text in line for line in watch.stdout), text)
                     then()
             finally:

@@ -1,6 +1,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include "api/protection.h"
 #include "host/cluster_table.h"
 #include "server/overview/local_view.h"
 #include "server/overview/merge_views.h"
@@ -80,7 +81,7 @@ TEST(Overview, ReplicaShowsEveryNodeAndTheBackupsOfThePrimary) {
   EXPECT_THAT(
       host::cluster_table(status),
       StartsWith(
-          "No problems.\n\nData: 1 database(s) of 4.0 KiB, and 0 file(s)\n\n"
+          "Data: 1 database(s) of 4.0 KiB, and 0 file(s)\n\n"
           "NODE          ROLE     STATE  LAG   APPLICATION  DISK FREE  VERSION  URL\n"
           "node1         primary  ready  -     -            -          " SLUICE_VERSION "    http://node1\n"
           "node2 (this)  replica  ready  3 ms  -            -          " SLUICE_VERSION "    http://node2\n"
@@ -191,7 +192,8 @@ TEST(Overview, DisconnectedReplicaIsAWarningForAnHour) {
                 ElementsAre("edge: the replica has disconnected"));
     history.sample_lag(primary);
   }
-  EXPECT_THAT(overview(primary, {}, history).problems, IsEmpty());
+  EXPECT_THAT(messages(overview(primary, {}, history).problems),
+              ElementsAre(HasSubstr("only this node has the data")));
 }
 
 TEST(Overview, ReplicaWithANewDiskReplacesItsOldEntry) {
@@ -226,7 +228,7 @@ TEST(Overview, NamesCannotBreakTheJsonOrTheTerminal) {
   add_database(status, "caf\xe9\nERROR").fault = "broken";
   const auto parsed = parse_cluster_status(cluster_json(overview(status, {})));
   ASSERT_TRUE(parsed) << parsed.error().message;
-  EXPECT_THAT(host::cluster_table(*parsed),
+  EXPECT_THAT(problem_lines(parsed->problems),
               StartsWith("ERROR    a\\x1b[2J: caf\xef\xbf\xbd\\x0aERROR is STOPPED"));
 }
 

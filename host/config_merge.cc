@@ -1,11 +1,11 @@
-#include "cli/config_merge.h"
+#include "host/config_merge.h"
 
 #include <algorithm>
 #include <sstream>
 
 #include "config/config.h"
 
-namespace sluice::cli {
+namespace sluice::host {
 namespace {
 
 struct ConfigLine {
@@ -76,4 +76,4 @@ std::string merge_config(const std::string& edited, const std::string& before, c
   return merged;
 }
 
-}  // namespace sluice::cli
+}  // namespace sluice::host
