@@ -538,7 +538,8 @@ components:
         problems:
           type: array
           description: Errors come first. A problem without a node concerns the whole cluster.
-          items: {type: object, properties: {severity: {enum: [error, warning]}, message: *string, remedy: *string, node_id: *string, node: *string}}
+          items: {type: object, properties: {kind: *string, severity: {enum: [error, warning]}, message: *string, remedy: *string, node_id: *string, node: *string}}
+        summary: {type: string, description: The first line of `sluice status`.}
         nodes:
           type: array
           description: The answering node comes first.
@@ -564,6 +565,7 @@ components:
               lag_ms: *lag
               lag_history: {type: array, items: *lag, description: "Oldest first, at intervals of lag_interval_ms until now"}
         instance: *string
+        directory: *string
         file_count: {type: [integer, "null"]}
         is_restore_failing: {type: boolean}
         database_count: *integer
