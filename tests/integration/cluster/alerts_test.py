@@ -43,10 +43,6 @@ class AlertCase(ClusterCase):
         wait_until(has_them, 60, lambda: f"{wanted} in {seen['problems']}", interval=0.1)
         return seen
 
-    def mount(self, *arguments):
-        subprocess.run(["mount", *arguments], check=True, timeout=30)
-        self.addCleanup(detach, arguments[-1])
-
 
 class Evidence(AlertCase):
     def test_each_fault_of_an_idle_server_is_a_problem(self):
@@ -69,11 +65,12 @@ class Evidence(AlertCase):
             os.unlink(node.path("link"))
             self.await_kinds(node)
 
-        self.mount("-t", "tmpfs", "cover", node.mount)
+        subprocess.run(["mount", "-t", "tmpfs", "cover", node.mount], check=True, timeout=30)
         self.await_kinds(node, "mount")
-        detach(node.mount)
+        subprocess.run(["umount", "--lazy", node.mount], check=True, timeout=30)
 
-        self.mount("-o", "bind,ro", self.backup, self.backup)
+        subprocess.run(["mount", "-o", "bind,ro", self.backup, self.backup], check=True, timeout=30)
+        self.addCleanup(detach, self.backup)
         self.assertIn("At risk", self.heartbeats.await_failure("Read-only file system"))
         detach(self.backup)
         self.await_kinds(node)
