@@ -116,6 +116,7 @@ struct BackupSummary {
   std::uint64_t stored_bytes = 0;
   std::uint64_t bytes_left = 0;
   std::int64_t time_left_ms = 0;
+  std::vector<backup::NamedPoint> updates{};
 };
 
 /// A handoff or a failover.

@@ -50,13 +50,6 @@ const char* risk_of(ProblemKind kind) {
   }
 }
 
-/// Rounds up, so that it never promises too much.
-std::string lag_text(std::int64_t lag_ms) {
-  for (const auto& [unit_ms, unit] : {std::pair{86'400'000, "days"}, {3'600'000, "hours"}, {60'000, "min"}})
-    if (lag_ms >= 2 * unit_ms) return fmt::format("{} {}", lag_ms / unit_ms + 1, unit);
-  return fmt::format("{} s", lag_ms / 1000 + 1);
-}
-
 Protection protection_of(const ClusterStatus& status) {
   using enum Protection::Level;
   const auto primary = std::ranges::find_if(status.nodes, &ClusterNode::is_primary);
@@ -69,13 +62,13 @@ Protection protection_of(const ClusterStatus& status) {
     if (const char* const risk = risk_of(problem.kind); risk != nullptr && concerns_primary)
       return {at_risk, lag_ms,
               fmt::format("At risk: {}{}", risk,
-                          lag_ms >= 2000
-                              ? "; the changes of the last " + lag_text(lag_ms) + " are not in the backup"
-                              : "")};
+                          lag_ms >= 2000 ? "; the changes of the last " + rough_duration(lag_ms) +
+                                               " are not in the backup"
+                                         : "")};
   }
   if (status.nodes.empty())
     return {idle, 0, "Protected: no container uses the volume here, and nothing is left to upload"};
-  const std::string extent = "has everything up to " + lag_text(lag_ms) + " ago";
+  const std::string extent = "has everything up to " + rough_duration(lag_ms) + " ago";
   if (has_backup && newest->url.starts_with("file:"))
     return {backed_up, lag_ms,
             fmt::format("Protected if {} outlasts this machine: it {}", newest->url, extent)};
@@ -89,12 +82,18 @@ Protection protection_of(const ClusterStatus& status) {
         (node.state == NodeState::ready || node.state == NodeState::connected))
       replica_lag_ms = std::min(replica_lag_ms.value_or(INT64_MAX), *node.lag_ms);
   if (!replica_lag_ms) return {at_risk, 0, "At risk: there is no backup, and no replica is up to date"};
-  return {
-      replicated, *replica_lag_ms,
-      "Replicated, without a backup: a replica has everything up to " + lag_text(*replica_lag_ms) + " ago"};
+  return {replicated, *replica_lag_ms,
+          "Replicated, without a backup: a replica has everything up to " + rough_duration(*replica_lag_ms) +
+              " ago"};
 }
 
 }  // namespace
+
+std::string rough_duration(std::int64_t time_ms) {
+  for (const auto& [unit_ms, unit] : {std::pair{86'400'000, "days"}, {3'600'000, "hours"}, {60'000, "min"}})
+    if (time_ms >= 2 * unit_ms) return fmt::format("{} {}", time_ms / unit_ms + 1, unit);
+  return fmt::format("{} s", time_ms / 1000 + 1);
+}
 
 std::string describe_protection(std::span<const ClusterStatus> instances) {
   std::optional<Protection> worst;

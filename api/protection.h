@@ -8,6 +8,9 @@
 
 namespace sluice {
 
+/// Such as "3 s" or "5 hours". It rounds up, so that it never promises too much.
+std::string rough_duration(std::int64_t time_ms);
+
 /// One line that answers "what would I lose if this machine died now?". It begins with "Protected" only if a
 /// backup has the data and no problem casts doubt on that. Of several instances, it describes the worst.
 std::string describe_protection(std::span<const ClusterStatus> instances);

@@ -182,6 +182,7 @@ BackupStatus Destination::status() const {
     status.named_points.insert(status.named_points.end(), offer_.named_points.begin(),
                                offer_.named_points.end());
     status.kept_points = offer_.kept_points;
+    status.updates = offer_.updates;
     status.stored_bytes = offer_.stored_bytes;
     status.lost_points = offer_.lost_points;
     status.points_beyond_settings = offer_.points_beyond_settings;

@@ -69,6 +69,11 @@ class Destination {
   /// lost. A failure stays in the status until a repetition succeeds. Damage is followed by a new snapshot.
   Outcomes verify(const std::string& name, const Cancelled& cancelled, Depth depth = Depth::complete);
 
+  /// Makes the present state a restore point as soon as the store allows. Makes no request. That fails,
+  /// without a report, if the term ends first, or if the change logs no longer reach back to it.
+  void hold_point();
+  /// Stores a copy of the application's settings (backup/archive/settings.h). Blocks.
+  Result<void> store_settings(const std::string& key, ByteView content);
   /// Gives the last restore point's state a name. Errc::exists if that is taken. Call sync() first. Blocks.
   Result<void> add_named_point(const std::string& name);
   /// Returns false if there is no such point. Blocks.
@@ -140,7 +145,7 @@ class Destination {
   void capture_recent_commits();
   void make_cut();
   void cut(std::optional<FunctionRef<storage::Manifest::Cursor()>> read_files);
-  void add_point(std::int64_t time_ms, const Versions& all);
+  void add_point(std::int64_t time_ms, const Versions& all, const VersionRecord& application);
   Result<std::int64_t> store_point(const UploadRequest& request, const Cancelled& cancelled);
   bool has_own_uploads() const;
   Result<void> save_history();
@@ -216,8 +221,7 @@ class Destination {
 
   HistoryKeeper history_{*remote_, policy_, local_.clock(), *lineage_,
                          [this] { return tree_.uploaded_end() < ahead_of_files_ || large_writes_ != 0; }};
-  PointRecorder recorder_{local_, context_,
-                          [this](std::int64_t time_ms, const Versions& all) { add_point(time_ms, all); }};
+  PointRecorder recorder_{local_, context_, std::bind_front(&Destination::add_point, this)};
   std::atomic<std::uint64_t> captures_begun_{0};
   std::atomic<std::uint64_t> captures_ended_{0};
   std::atomic<MonotonicTime> next_cut_{};      ///< the earliest time for it

@@ -43,6 +43,10 @@ BackupStatus describe_history(const History& history, const WantedRetention& wan
       status.restorable_from_ms = &point == &history.points.back() ? 0 : (&point + 1)->time_ms;
     if (is_lost && (has_recent_loss || !point.name.empty())) lost.push_back(point);
   }
+  for (const Update& update : history.updates)
+    if (const RestorePoint* const point = history.find(update))
+      status.updates.push_back(
+          {describe_update(update.from, update.to), point->time_ms, history.is_lost(*point)});
   status.lost_points = lost.empty() ? history.damage : describe_lost_points(lost);
   if (const Retention shorter = adopt_retention(history.retention, wanted, true);
       shorter != history.retention) {
@@ -94,9 +98,20 @@ void Destination::cut(std::optional<FunctionRef<storage::Manifest::Cursor()>> re
   if (recorder_.has_changes()) schedule_cut(Duration::zero());
 }
 
+void Destination::hold_point() {
+  note_entries();
+  for (const std::string& name : recorder_.hold_cut()) uploads_.cut_made(name);
+  schedule(Chore::save_tree, Duration::zero());
+}
+
+Result<void> Destination::store_settings(const std::string& key, ByteView content) {
+  TRY(prepare());
+  return remote_->put(key, content, 0, IfExists::replace);
+}
+
 // The first point of each interval is stored at once, and the others with the next such point.
-void Destination::add_point(std::int64_t time_ms, const Versions& all) {
-  history_.add(time_ms, all);
+void Destination::add_point(std::int64_t time_ms, const Versions& all, const VersionRecord& application) {
+  history_.add(time_ms, all, application);
   if (history_.has_unsaved_points()) schedule(Chore::save_points, next_history_.load() - monotonic_now());
 }
 

@@ -29,8 +29,9 @@ struct BackupStatus {
   std::int64_t restorable_from_ms = 0;  ///< everything can be restored to any time from then on
   std::vector<NamedPoint> named_points{};
   std::vector<NamedPoint> kept_points{};  ///< those before `restorable_from_ms`
-  std::uint64_t stored_bytes = 0;         ///< at the last verification
-  std::string lost_points{};  ///< describes them, if some have a name or were found in the last week
+  std::vector<NamedPoint> updates{};  ///< the points before the last updates, each named after its versions
+  std::uint64_t stored_bytes = 0;     ///< at the last verification
+  std::string lost_points{};          ///< describes them, if some have a name or were found in the last week
   /// The number of points that would go if the retention became as short as this node's settings; nullopt
   /// unless those are shorter than the stored one.
   std::optional<std::size_t> points_beyond_settings{};

@@ -14,9 +14,9 @@
 #include "base/parallel.h"
 #include "base/timestamp.h"
 #include "cli/backup_support.h"
-#include "cli/volume_mount.h"
 #include "config/config.h"
 #include "host/cluster_table.h"
+#include "host/volume_mount.h"
 #include "process/table.h"
 #include "server/maintenance/database_files.h"
 
@@ -282,7 +282,7 @@ Result<bool> verify_store(BackupArguments a) {
 }
 
 Result<void> add_point(BackupArguments a) {
-  TRY_ASSIGN(const auto volume, mount_idle_volume(a, RunningContainers::allowed));
+  TRY_ASSIGN(const auto volume, host::mount_idle_volume(a, host::RunningContainers::allowed));
   TRY_ASSIGN(const ApiClient primary, host::primary_client(a));
   TRY_ASSIGN(const auto outcomes, host::post_backup_action(primary, "add-point", "", false, a.point));
   TRY(host::check_outcomes(outcomes));
@@ -302,12 +302,7 @@ Result<void> shorten_retention(const ApiClient& primary, bool is_confirmed) {
                            : fmt::format("{}: {} restore point(s) from {} to {} will go for good",
                                          field("url"), points, field("from"), field("to")));
   }
-  if (!is_confirmed && ::isatty(STDIN_FILENO) != 0) {
-    print_line("Type yes to continue.");
-    std::string answer;
-    is_confirmed = std::getline(std::cin, answer) && answer == "yes";
-  }
-  if (!is_confirmed)
+  if (!is_confirmed && host::ask_user("Continue?") != true)
     return make_error(Errc::cancelled, "nothing was changed; add --yes to shorten the retention");
   TRY(expect_ok(primary.post("/v1/backup/shorten?confirm=1")));
   print_line("the backup now has the retention of the primary's settings");
@@ -317,7 +312,7 @@ Result<void> shorten_retention(const ApiClient& primary, bool is_confirmed) {
 Result<void> remove_point(BackupArguments a) {
   if (a.point.empty() && !a.removes_expired)
     return make_error(Errc::invalid_argument, "name a point, or add --expired");
-  TRY_ASSIGN(const auto volume, mount_idle_volume(a, RunningContainers::allowed));
+  TRY_ASSIGN(const auto volume, host::mount_idle_volume(a, host::RunningContainers::allowed));
   TRY_ASSIGN(const ApiClient primary, host::primary_client(a));
   if (a.removes_expired) return shorten_retention(primary, a.is_confirmed);
   TRY(host::post_backup_action(primary, "remove-point", "", false, a.point));

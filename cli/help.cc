@@ -50,6 +50,7 @@ constexpr std::string_view kExamples[] = {
     "sluice app start gitea",
     "sluice app restart",
     "sluice undo 10 minutes ago",
+    "sluice undo update",
     "sluice undo before-upgrade",
     "sluice point add before-upgrade",
     "sluice point remove before-upgrade",

@@ -5,6 +5,7 @@
 
 #include "cli/client_support.h"
 #include "fuse/mount/mount.h"
+#include "host/versions.h"
 #include "process/services.h"
 #include "server/application/runner.h"
 #include "server/maintenance/database_files.h"
@@ -52,6 +53,11 @@ void add_internal_commands(CLI::App& app, Command& selected) {
     kill_services(a.first, a.second);
     return kExitOk;
   });
+  auto* start =
+      add(host::kStartCommand, "Record the version of the application of INSTANCE, which is about to start");
+  auto instance = std::make_shared<host::Instance>();
+  start->add_option("INSTANCE", instance->name)->required();
+  on_selected(start, instance, selected, host::note_service_start);
   auto* watch = add("internal-watch", "Abort the mount of PROCESS if it is killed but cannot exit");
   auto process = std::make_shared<int>(0);
   watch->add_option("PROCESS", *process)->required();

@@ -89,6 +89,12 @@ void add_protect_commands(CLI::App& app, Command& selected) {
       ->type_name("PATH");
   command->add_option("--backup-key-file", a->key_file, "on a new machine, the key of the backup to restore")
       ->type_name("FILE");
+  command
+      ->add_option("--settings", a->settings,
+                   "a small file or directory outside DIR to back up too, such as /etc/gitea; repeatable")
+      ->type_name("PATH")
+      ->allow_extra_args(false);
+  command->add_flag("--yes", a->is_confirmed, "on a new machine, use the backup's settings without asking");
   command->add_flag("--dry-run", a->is_dry_run, "only check, and print the steps");
   command->footer(
       "Stops the application for a moment, and mounts Sluice at DIR. The bucket's credentials come from "

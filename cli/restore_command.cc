@@ -2,22 +2,27 @@
 #include <CLI/CLI.hpp>
 
 #include "cli/backup_support.h"
-#include "cli/volume_mount.h"
-#include "host/restore/restore.h"
+#include "host/restore/undo_update.h"
+#include "host/volume_mount.h"
 
 namespace sluice::cli {
 namespace {
 
 using host::RestoreArguments;
+using host::RunningContainers;
 
 Result<bool> run_restore(RestoreArguments a) {
+  if (a.mode == RestoreArguments::Mode::undo && a.point == host::kLastUpdate) {
+    TRY(host::undo_update(a));
+    return true;
+  }
   const bool is_copy = a.mode == RestoreArguments::Mode::copy;
   if (a.source.empty() && is_copy && a.output.empty())
     return make_error(Errc::invalid_argument, "name what to restore, or a directory for everything with -o");
   TRY_ASSIGN(const host::BackupSource origin, host::find_backup_source(a, a.source, a.key_file));
   const auto containers =
       a.keeps_running || a.is_dry_run ? RunningContainers::allowed : RunningContainers::refused;
-  TRY_ASSIGN(const auto volume, is_copy ? nullptr : mount_idle_volume(a, containers));
+  TRY_ASSIGN(const auto volume, is_copy ? nullptr : host::mount_idle_volume(a, containers));
   return host::restore(a, origin);
 }
 
@@ -30,19 +35,20 @@ std::string check_backup_txid(const std::string& text) {
 }  // namespace
 
 void add_restore_commands(CLI::App& app, Command& selected) {
-  auto* undo =
-      app.add_subcommand("undo", "Return all databases and files to an earlier time or a named point");
+  auto* undo = app.add_subcommand(
+      "undo", "Return all data to an earlier time, or to before the application's last update");
   const auto undone = with_node_options<RestoreArguments>(undo);
   undone->mode = RestoreArguments::Mode::undo;
   undo->add_option_function<std::vector<std::string>>(
           "WHEN", [undone](const auto& words) { undone->point = fmt::format("{}", fmt::join(words, " ")); },
-          "such as 10 minutes ago, yesterday 14:00, 2026-12-24T10:00:00Z, or the name of a point")
+          "such as 10 minutes ago, yesterday 14:00, 2026-12-24T10:00:00Z, the name of a point, or update")
       ->required()
       ->check([](const std::string& word) { return word.empty() ? "is empty" : ""; });
   undo->add_flag(
       "--force", undone->force,
       "read all data to find damage, and continue even if the present state cannot be backed up first");
   undo->add_flag("--dry-run", undone->is_dry_run, "only print what would change");
+  undo->add_flag("--yes", undone->is_confirmed, "do not ask before undoing an update");
   undo->footer(
       "Downloads the differences while the application runs. Then stops it, changes the data, and starts it "
       "again. Run it on the primary.");

@@ -364,6 +364,17 @@ const std::vector<ConfigKey>& node_keys() {
        set_run_on},
       {"service", "", "UNIT",
        "a systemd service that replaces APP; `sluice protect` sets it up; may be a list", set_services, true},
+      {"settings", "", "PATH",
+       "a small file or directory outside the mount that the backup gets too; may be a list",
+       [](Config& c, const std::string& v) -> Message {
+         c.settings = split_list(v, ",\n");
+         const auto is_absolute = [](const std::string& path) {
+           return path.starts_with('/') && !path.ends_with('/');
+         };
+         return std::ranges::all_of(c.settings, is_absolute) ? Message()
+                                                             : "needs absolute paths without a final slash";
+       },
+       true},
       {"restart-app", "--restart-app", "",
        "start APP again whenever it ends, instead of exiting with it; the systemd units set this",
        set_bool<&Config::restarts_application>},
@@ -561,6 +572,9 @@ std::vector<ConfigError> finish_config(Config& config) {
   if (inside(config.mountpoint, config.data_dir)) {
     errors.push_back({0, "fuse.dir", "must not be inside the data directory"});
   }
+  for (const std::string& path : config.settings)
+    if (inside(config.mountpoint + "/", path) || inside(path, config.mountpoint))
+      errors.push_back({0, "settings", path + " overlaps the mount; name only files outside it"});
   finish_access(config, errors);
   finish_proxy(config, errors);
   finish_health_check(config, errors);

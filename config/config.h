@@ -95,6 +95,7 @@ struct Config {
   bool debug = false;
   std::vector<ExecCommand> exec;
   std::vector<std::string> services;  ///< systemd units, for which finish_config() sets `exec`
+  std::vector<std::string> settings;  ///< files and directories outside the mount, which the backup has too
   RunOn run_on = RunOn::automatic;
   bool restarts_application = false;  ///< whenever it ends; otherwise only with elections, after a failure
   std::vector<int> restart_statuses{0, 100};  ///< with which the application asks for a restart

@@ -120,6 +120,7 @@ start-timeout: 0             # an application that is not up this long after its
 runner-socket: ""            # with run-on primary, replaces exec for an application in another container
 skip-sync: false             # true: start the application before a replica has caught up
 unmount-wait: 5s
+# settings: [/etc/my-app]    # small files outside the mount that the backup gets too
 # heartbeat-url: https://hc-ping.com/YOUR-CHECK  # requested while all is well; problems are reported to it
 heartbeat-interval: 5m
 # alert-command: mail -s Sluice root  # gets the status when the problems change or end

@@ -53,7 +53,7 @@ std::string backup_lines(const ClusterStatus& status) {
   if (!first.kept_points.empty())
     lines += fmt::format("{} earlier point(s) are kept, back to {}; see `sluice backup list`\n",
                          first.kept_points.size(), format_utc(first.kept_points.front().time_ms));
-  return lines + point_lines("NAMED POINT", first.named_points);
+  return lines + point_lines("NAMED POINT", first.named_points) + point_lines("UPDATE", first.updates);
 }
 
 std::string change_lines(std::vector<PrimaryChange> changes) {

@@ -6,7 +6,12 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
+#include <boost/algorithm/string/replace.hpp>
+#include <csignal>
+#include <iostream>
+
 #include "base/os.h"
+#include "process/exit_code.h"
 
 namespace sluice::host {
 
@@ -53,6 +58,28 @@ Result<void> make_private_directory(const std::string& path) {
 Result<std::string> read_text_file(const std::string& path) {
   TRY_ASSIGN(const Bytes content, read_file(real_file_system(), path, 1u << 20));
   return std::string(as_text(content));
+}
+
+std::optional<bool> ask_user(const std::string& question) {
+  if (::isatty(STDIN_FILENO) == 0) return std::nullopt;
+  print_line(question + " Type yes or no.");
+  // A command that has opened a backup blocks its signals. Nothing changes before the answer, so Ctrl-C
+  // may simply end it.
+  sigset_t none{};
+  sigset_t blocked{};
+  ::sigemptyset(&none);
+  ::pthread_sigmask(SIG_SETMASK, &none, &blocked);
+  std::string answer;
+  const bool is_yes = std::getline(std::cin, answer) && answer == "yes";
+  ::pthread_sigmask(SIG_SETMASK, &blocked, nullptr);
+  return is_yes;
+}
+
+std::string shell_word(const std::string& text) {
+  const auto is_plain = [](char c) {
+    return std::isalnum(c) != 0 || std::string_view("/._-").find(c) != std::string_view::npos;
+  };
+  return std::ranges::all_of(text, is_plain) ? text : "'" + boost::replace_all_copy(text, "'", "'\\''") + "'";
 }
 
 }  // namespace sluice::host

@@ -4,6 +4,7 @@
 #include <sys/types.h>
 
 #include <functional>
+#include <optional>
 #include <string>
 
 #include "base/errors.h"
@@ -24,5 +25,10 @@ bool is_in_sluice_mount(std::string directory);
 Result<void> make_private_directory(const std::string& path);
 /// Returns the content of a configuration or key file.
 Result<std::string> read_text_file(const std::string& path);
+
+/// Returns true if the user answers `question` with yes; nullopt without a terminal.
+std::optional<bool> ask_user(const std::string& question);
+/// `text` as one word of a shell command.
+std::string shell_word(const std::string& text);
 
 }  // namespace sluice::host

@@ -1,10 +1,12 @@
 #include "host/machine.h"
 
 #include "backup/archive/archive.h"
+#include "backup/archive/tree.h"
 #include "base/mounts.h"
 #include "config/environment_file.h"
 #include "net/json_text.h"
 #include "process/exit_code.h"
+#include "storage/tree/manifest/extended_attributes.h"
 
 namespace sluice::host {
 
@@ -39,6 +41,19 @@ Result<bool> LocalMachine::has_backup(const Config& config) {
   if (directories.has_error()) return with_context(location.url(), directories.error());
   return std::ranges::any_of(
       *directories, [](const std::string& name) { return name + "/" != backup::kInternalDirectory; });
+}
+
+Result<backup::Settings> LocalMachine::stored_settings(const Config& config) {
+  TRY(use_credentials_file(config.backup.credentials_file));
+  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(config.backup.key_file));
+  TRY_ASSIGN(const auto store, backup::open_store(config.backup.locations.front(), kCommandAttempts, keys));
+  backup::Tree tree;
+  TRY(backup::read_tree(*store, backup::kLatestTree, tree));
+  const auto settings = backup::read_settings(
+      *store, storage::find_attribute(tree.entries[""].attributes, storage::kSettingsAttribute));
+  if (settings.has_value() || !backup::is_object_damage(settings.error())) return settings;
+  print_error("warning: the data will come without the application's settings: " + settings.error().message);
+  return backup::Settings();
 }
 
 Result<std::string> LocalMachine::service_user_of(const std::string& url, const Config& config) {

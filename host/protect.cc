@@ -11,9 +11,11 @@
 #include "host/config_merge.h"
 #include "host/files.h"
 #include "host/protect_steps.h"
+#include "host/settings.h"
 #include "net/http_server.h"
 #include "process/exit_code.h"
 #include "process/service_user.h"
+#include "process/settings_files.h"
 
 namespace sluice::host {
 namespace {
@@ -67,6 +69,19 @@ Result<void> choose_instance(Machine& machine, ProtectArguments& a) {
     named_after.directory = parent_directory(named_after.directory);
   if (a.name.empty()) a.name = named_after.derive_name();
   return is_plain_name(a.name) ? Result<void>() : refusal("--name needs letters, digits, '-', '_' and '.'");
+}
+
+/// Makes the paths of --settings absolute and free of links. On a new machine they may be missing.
+Result<void> resolve_settings(ProtectArguments& a) {
+  for (std::string& path : a.settings) {
+    std::error_code error;
+    path =
+        (std::filesystem::weakly_canonical(std::filesystem::absolute(path, error), error) / "").parent_path();
+    if (path.find(',') != std::string::npos) return refusal("--settings needs a path without a comma");
+    if (a.key_file.empty() && !path_exists(path)) return refusal("--settings: " + path + " does not exist");
+  }
+  TRY(read_local_settings(a.settings));
+  return {};
 }
 
 /// Refuses what another instance has, and chooses a port that is free.
@@ -127,11 +142,16 @@ Result<Config> new_config(Machine& machine, ProtectArguments& a) {
 /// ProtectArguments::new_config_text if that changes it.
 Result<Config> amended_config(ProtectArguments& a) {
   TRY_ASSIGN(const Config config, a.instance().read_config());
-  if (a.alerts.empty()) return config;
+  if (a.alerts.empty() && a.settings.empty()) return config;
+  std::set<std::string> settings(a.settings.begin(), a.settings.end());
+  settings.insert(config.settings.begin(), config.settings.end());
+  const bool adds_settings = settings.size() > config.settings.size();
   TRY_ASSIGN(const std::string text, read_text_file(a.instance().config_file()));
   MountArguments arguments;
   arguments.config_file = a.instance().config_file();
-  arguments.config_text = merge_config(text, "", alert_lines(a.alerts));
+  arguments.config_text = merge_config(
+      text, "",
+      alert_lines(a.alerts) + (adds_settings ? settings_line({settings.begin(), settings.end()}) : ""));
   if (arguments.config_text != text) a.new_config_text = *arguments.config_text;
   return make_config(std::move(arguments));
 }
@@ -257,6 +277,7 @@ Result<void> observe_installed_node(Machine& machine, const Instance& instance, 
 Result<void> protect(Machine& machine, ProtectArguments a) {
   a.root = machine.root();
   TRY(choose_instance(machine, a));
+  TRY(resolve_settings(a));
   const Instance instance = a.instance();
   TRY_ASSIGN(const Config config,
              path_exists(instance.config_file()) ? amended_config(a) : new_config(machine, a));
@@ -276,6 +297,13 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
   // An interrupted command has checked everything, and the application is down until its work is finished.
   if (facts.stage == Stage::plain) TRY(observe_plain_directory(machine, a, config, facts));
   if (facts.stage == Stage::installed) TRY(observe_installed_node(machine, instance, config, facts));
+  if (facts.was_given_key && facts.is_alone && facts.stage != Stage::installed) {
+    TRY_ASSIGN(backup::Settings stored, machine.stored_settings(config_for_checks(config, a)));
+    TRY_ASSIGN(a.restored_settings,
+               choose_settings(std::move(stored), config.settings, a.is_confirmed || a.is_dry_run));
+    if (a.settings.empty()) a.settings = a.restored_settings.roots;
+    facts.restores_settings = !a.restored_settings.files.empty();
+  }
   TRY_ASSIGN(const ProtectPlan plan, plan_protect(facts));
   // A receiver that has never been called raises no alarm. An interrupted command needs no network.
   if (a.alerts.contains("heartbeat-url") && !facts.is_configured && facts.stage != Stage::moving &&
@@ -295,8 +323,17 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
   if (!facts.is_alone && !a.is_dry_run)
     print_line(fmt::format("This node has started. Once all have, `sluice status {}` shows the primary.",
                            instance.name));
-  if (!a.is_dry_run && !config.is_replica())
-    print_line(describe_alerts(config.alerts, "sluice protect " + instance.name));
+  if (a.is_dry_run || config.is_replica()) return {};
+  if (a.settings.empty() && config.settings.empty() && facts.has_services) {
+    const Unit service =
+        value_or(machine.systemd().show(config.services.front()), {}, "it is only for a suggestion");
+    if (const auto found = suggest_settings(service, a.compose, config.mountpoint); !found.empty())
+      print_line(
+          fmt::format("The backup lacks the application's settings, which may have keys to its data. To add "
+                      "them, run: sluice protect {} --settings {}",
+                      instance.name, fmt::join(found, " --settings ")));
+  }
+  print_line(describe_alerts(config.alerts, "sluice protect " + instance.name));
   return {};
 }
 

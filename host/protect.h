@@ -10,7 +10,9 @@ namespace sluice::host {
 struct ProtectArguments : SetupArguments {
   std::string compose;  ///< the project's directory or file
   std::string key_file;
-  std::string new_config_text;  ///< if set, it replaces the sluice.yml of an existing instance
+  std::string new_config_text;         ///< if set, it replaces the sluice.yml of an existing instance
+  backup::Settings restored_settings;  ///< the files that a new machine gets
+  bool is_confirmed = false;           ///< by --yes
   bool is_dry_run = false;
 };
 

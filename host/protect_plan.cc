@@ -128,6 +128,7 @@ const char* to_string(Step step) {
                                     "stop the service, and let only the node start it",
                                     "set aside any files in the directory",
                                     "move the directory's files to the node",
+                                    "restore the application's settings",
                                     "start the node, which mounts the directory and starts the service",
                                     "wait until the service runs",
                                     "upload and verify the backup",
@@ -171,7 +172,9 @@ Result<ProtectPlan> plan_protect(const ProtectFacts& facts) {
   if (facts.stage == Stage::moving) plan.steps.push_back(stop_node);
   plan.steps.push_back(stop_services);
   if (source == Source::elsewhere) plan.steps.push_back(set_files_aside);
-  plan.steps.insert(plan.steps.end(), {move_files, start_node});
+  plan.steps.push_back(move_files);
+  if (facts.restores_settings) plan.steps.push_back(restore_settings);
+  plan.steps.push_back(start_node);
   add_confirmation(facts, plan);
   if (!facts.has_services) return plan;
 

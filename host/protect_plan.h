@@ -41,10 +41,11 @@ struct ProtectFacts {
   std::uint64_t free_bytes = UINT64_MAX;  ///< on the directory's disk
   bool has_files = false;
   bool has_node_data = false;
-  bool has_backup = false;        ///< known only in Stage::plain
-  bool was_given_key = false;     ///< with --backup-key-file
-  bool was_given_url = false;     ///< with --backup
-  bool is_setting_aside = false;  ///< an interrupted command has decided to set the directory's files aside
+  bool has_backup = false;         ///< known only in Stage::plain
+  bool was_given_key = false;      ///< with --backup-key-file
+  bool was_given_url = false;      ///< with --backup
+  bool is_setting_aside = false;   ///< an interrupted command has decided to set the directory's files aside
+  bool restores_settings = false;  ///< the backup has some that this machine is to get
   bool enforces_selinux = false;
   DirectorySurvey survey{};
   std::string service_user{};
@@ -59,6 +60,7 @@ enum class Step {
   stop_services,
   set_files_aside,
   move_files,
+  restore_settings,
   start_node,
   await_application,
   verify_backup,

@@ -10,12 +10,19 @@
 #include "backup/store/keys.h"
 #include "config/environment_file.h"
 #include "host/cluster_table.h"
+#include "host/compose_project.h"
 #include "host/files.h"
+#include "host/settings.h"
+#include "host/versions.h"
 #include "process/exit_code.h"
 #include "process/services.h"
 
 namespace sluice::host {
 namespace {
+
+std::string own_program() {
+  return value_or(canonical_path("/proc/self/exe"), "sluice", "systemd then searches its path");
+}
 
 Result<void> write_unit_file(const std::string& path, const std::string& text) {
   TRY(real_file_system().make_directories(parent_directory(path)));
@@ -70,9 +77,7 @@ Result<std::string> compose_unit(const std::string& path) {
     return make_error(Errc::invalid_argument, "--compose needs a path without quotes, backslashes, % and $");
   const bool is_file = !std::filesystem::is_directory(project);
   const std::string compose =
-      std::string("/usr/bin/env ") +
-      (run_tool({"docker", "compose", "version"}) ? "docker compose" : "docker-compose") +
-      (is_file ? " --file \"" + project + "\"" : "");
+      "/usr/bin/env " + compose_program() + (is_file ? " --file \"" + project + "\"" : "");
   const std::string directory = is_file ? parent_directory(project) : project;
   TRY(run_tool({"sh", "-c", "cd \"$0\" && " + compose + " config --quiet", directory}));
   return fmt::format(R"([Unit]
@@ -155,6 +160,8 @@ Result<void> ProtectSteps::run(Step step) {
       return directory().set_aside(place_aside_);
     case Step::move_files:
       return move_files();
+    case Step::restore_settings:
+      return restore_settings(a_.restored_settings, instance_.config_dir() + "/replaced-settings");
     case Step::start_node:
       return start_node();
     case Step::await_application:
@@ -231,9 +238,11 @@ Result<void> ProtectSteps::stop_services() {
     const bool is_alone = !config_.lease.elects() && !config_.is_replica();
     const bool follows_systemd =
         is_alone && (unit.is_enabled || find_autostart(unit) == Autostart::while_enabled);
-    TRY(write_unit_file(instance_.service_drop_in(name),
-                        service_drop_in(name, instance_.unit(),
-                                        follows_systemd ? Autostart::while_enabled : Autostart::always)));
+    TRY(write_unit_file(
+        instance_.service_drop_in(name),
+        service_drop_in(name, instance_.unit(),
+                        follows_systemd ? Autostart::while_enabled : Autostart::always,
+                        fmt::format("{} {} {}", own_program(), kStartCommand, instance_.name))));
   }
   for (const std::string& name : guarded)
     if (std::ranges::count(config_.services, name) == 0)
@@ -269,10 +278,8 @@ Result<void> ProtectSteps::start_node() {
         "ExecStartPre=/bin/sh -c 'mountpoint -q \"$$1\" || mount --bind \"$$0\" \"$$1\"' \"{}\" \"{}\"\n",
         covered_data_dir, config_.data_dir);
   if (!config_.services.empty())
-    drop_in +=
-        fmt::format("ExecStopPost={} {} --kill \"{}\" {}\n",
-                    value_or(canonical_path("/proc/self/exe"), "sluice", "systemd then searches its path"),
-                    kServiceCommand, config_.mountpoint, fmt::join(config_.services, " "));
+    drop_in += fmt::format("ExecStopPost={} {} --kill \"{}\" {}\n", own_program(), kServiceCommand,
+                           config_.mountpoint, fmt::join(config_.services, " "));
   TRY(write_unit_file(instance_.node_drop_in(), drop_in));
   TRY(systemd_.set_enabled({instance_.unit()}, true));
   if (systemd_.run(Systemd::Job::restart, {instance_.unit()})) return {};
@@ -307,6 +314,7 @@ Result<void> ProtectSteps::verify_backup() {
   print_line("  To check on it:       sluice status " + instance_.name);
   print_line("  To undo a mistake:    sluice undo " + selector +
              "TIME, such as 10 minutes ago, for any time from now on");
+  if (a_.compose.empty()) print_line("  To undo an update:    sluice undo " + selector + "update");
   print_line(
       "  On a new machine:     install the application, and repeat this command with --backup-key-file KEY");
   return {};

@@ -21,7 +21,7 @@ namespace sluice::host {
 BOOST_DESCRIBE_STRUCT(SetupArguments, (),
                       (name, directory, hosts, edge_hosts, local, backup, owner, port, proxy_port,
                        proxy_target, health_check, run_on, services, environment, application,
-                       has_credentials, retention, alerts))
+                       has_credentials, retention, alerts, settings))
 
 namespace {
 
@@ -127,6 +127,10 @@ std::string alert_lines(const AlertArguments& arguments) {
   return lines;
 }
 
+std::string settings_line(const std::vector<std::string>& paths) {
+  return yaml_line("settings", boost::join(paths, ","));
+}
+
 std::string describe_alerts(const AlertConfig& alerts, const std::string& command) {
   if (!alerts.heartbeat_url.empty())
     return "Sluice requests the heartbeat URL while all is well, and reports problems to it.";
@@ -165,7 +169,7 @@ std::string node_config(const SetupArguments& a, const std::string& host, NodeKi
     text +=
         "backup:\n" + yaml_line("  url", a.backup) + "  key-file: " + instance.config_dir() + "/backup.key\n";
     if (a.has_credentials) text += "  credentials-file: " + instance.config_dir() + "/credentials\n";
-    text += retention_lines(a.retention) + alert_lines(a.alerts);
+    text += retention_lines(a.retention) + alert_lines(a.alerts) + settings_line(a.settings);
   }
   text += yaml_line("local", boost::join(a.local, ","));
   if (!a.proxy_target.empty() && kind == NodeKind::member) text += "sync-wait: response\n";
@@ -209,8 +213,9 @@ Result<std::optional<SetupArguments>> read_setup_arguments(const std::string& di
   if (!path_exists(path)) return std::optional<SetupArguments>();
   TRY_ASSIGN(const std::string text, read_text_file(path));
   boost::json::value stored = net::parse_json(text);
-  for (const char* newer : {"retention", "alerts"})  // than version 0.2
-    if (stored.is_object()) stored.as_object().emplace(newer, boost::json::object());
+  const boost::json::value defaults = boost::json::value_from(SetupArguments());
+  for (const char* newer : {"retention", "alerts", "settings"})  // than version 0.2
+    if (stored.is_object()) stored.as_object().emplace(newer, defaults.at(newer));
   const auto arguments = boost::json::try_value_to<SetupArguments>(stored);
   if (arguments.has_value()) return std::optional(*arguments);
   return make_error(Errc::corrupt, path + " is damaged; remove it, and give all arguments again");

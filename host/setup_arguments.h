@@ -20,6 +20,8 @@ std::string retention_lines(const RetentionArguments& arguments);
 using AlertArguments = std::map<std::string, std::string>;
 /// The lines of those settings.
 std::string alert_lines(const AlertArguments& arguments);
+/// The line of the key `settings`.
+std::string settings_line(const std::vector<std::string>& paths);
 /// The last sentence of a command that sets Sluice up. `command` would take those flags.
 std::string describe_alerts(const AlertConfig& alerts, const std::string& command);
 /// Refuses a heartbeat URL that a configuration on this machine other than `own_file` has, because the
@@ -47,7 +49,8 @@ struct SetupArguments {
   bool has_credentials = false;  ///< the configuration's directory has the file `credentials`
   RetentionArguments retention;
   AlertArguments alerts;
-  std::string root{};  ///< see Instance::root
+  std::vector<std::string> settings;  ///< absolute paths
+  std::string root{};                 ///< see Instance::root
 
   Instance instance() const { return {name, root}; }
   /// The default of `name`.

@@ -155,7 +155,8 @@ Result<int> watch_unit(Systemd& systemd, Signals& signals, UnitWatch watch) {
 
 // systemd skips the conditions of [Unit] when it restarts a service by itself, but not ExecCondition.
 // There is no `Wants=`, because a socket or a timer of the service would then start a node that was stopped.
-std::string service_drop_in(const std::string& service, const std::string& node_unit, Autostart autostart) {
+std::string service_drop_in(const std::string& service, const std::string& node_unit, Autostart autostart,
+                            const std::string& before_start) {
   return fmt::format(
       R"(# Written by `sluice protect`. The service runs only while Sluice has mounted its data and is the primary.
 [Unit]
@@ -163,8 +164,10 @@ After={0}
 ConditionPathExists={1}
 [Service]
 ExecCondition=+/usr/bin/test -e {1}
+ExecCondition=-+{3}
 {2})",
-      node_unit, kPermitDirectory + service, autostart == Autostart::while_enabled ? kWhileEnabled : "");
+      node_unit, kPermitDirectory + service, autostart == Autostart::while_enabled ? kWhileEnabled : "",
+      before_start);
 }
 
 std::optional<Autostart> find_autostart(const Unit& unit) {

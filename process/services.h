@@ -24,7 +24,9 @@ enum class Autostart {
   while_enabled,  ///< so that `systemctl disable --now` lasts. A node also starts again what it has stopped.
 };
 /// The text of the drop-in that lets a service start only if the node with the unit `node_unit` permits it.
-std::string service_drop_in(const std::string& service, const std::string& node_unit, Autostart autostart);
+/// The command `before_start` runs before all of the service's own, and may fail.
+std::string service_drop_in(const std::string& service, const std::string& node_unit, Autostart autostart,
+                            const std::string& before_start);
 /// nullopt if systemd has not loaded such a drop-in.
 std::optional<Autostart> find_autostart(const Unit& unit);
 

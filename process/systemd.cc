@@ -50,6 +50,21 @@ std::string read_property(sd_bus_message* message) {
   } else if (type == "as" && ::sd_bus_message_enter_container(message, 'a', "s") > 0) {
     while (::sd_bus_message_read(message, "s", &word) > 0) text += word + std::string("\n");
     ::sd_bus_message_exit_container(message);
+  } else if (type == "a(sb)" &&
+             ::sd_bus_message_enter_container(message, 'a', "(sb)") > 0) {  // EnvironmentFiles
+    while (::sd_bus_message_read(message, "(sb)", &word, &number) > 0) text += word + std::string("\n");
+    ::sd_bus_message_exit_container(message);
+  } else if (type == "a(sasbttttuii)" &&
+             ::sd_bus_message_enter_container(message, 'a', "(sasbttttuii)") > 0) {  // commands
+    for (; ::sd_bus_message_enter_container(message, 'r', "sasbttttuii") > 0;
+         ::sd_bus_message_exit_container(message)) {
+      if (::sd_bus_message_read(message, "s", &word) > 0) text += word + std::string("\n");
+      ::sd_bus_message_enter_container(message, 'a', "s");
+      while (::sd_bus_message_read(message, "s", &word) > 0) text += word + std::string("\n");
+      ::sd_bus_message_exit_container(message);
+      ::sd_bus_message_skip(message, "bttttuii");
+    }
+    ::sd_bus_message_exit_container(message);
   } else {
     ::sd_bus_message_skip(message, type.c_str());
   }
@@ -86,6 +101,9 @@ Unit to_unit(std::map<std::string, std::string> properties) {
           .has_dynamic_user = number("DynamicUser") != 0,
           .directories = std::move(directories),
           .drop_ins = split_list(properties["DropInPaths"], "\n"),
+          .file = properties["FragmentPath"],
+          .command = split_list(properties["ExecStart"], "\n"),
+          .environment_files = split_list(properties["EnvironmentFiles"], "\n"),
           .dependents = split_list(properties["TriggeredBy"] + properties["RequiredBy"] +
                                        properties["BoundBy"] + properties["ConsistsOf"],
                                    "\n")};

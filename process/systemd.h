@@ -29,7 +29,10 @@ struct Unit {
   /// The directories that systemd creates for it, such as /var/lib/NAME for StateDirectory=NAME.
   std::vector<std::string> directories{};
   std::vector<std::string> drop_ins{};  ///< paths
-  Units dependents{};                   ///< its sockets, and the units that stop together with it
+  std::string file{};                   ///< its unit file
+  std::vector<std::string> command{};   ///< the executable of its first ExecStart, and the arguments
+  std::vector<std::string> environment_files{};
+  Units dependents{};  ///< its sockets, and the units that stop together with it
 
   bool is_loaded() const { return load_state == "loaded"; }
   bool is_down() const { return state == State::inactive || state == State::failed; }

@@ -24,6 +24,7 @@
 #include "process/services.h"
 #include "server/api/api.h"
 #include "server/api/election_rpc.h"
+#include "server/backup/application_record.h"
 #include "server/backup/node_backup.h"
 #include "server/backup/overlap_guard.h"
 #include "server/maintenance/maintenance.h"
@@ -150,6 +151,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   storage::Store& store() override { return *store_; }
   EventHub& events() override { return *events_; }
   const NodeBackup& backup() override { return *backup_; }
+  ApplicationRecord* application_record() override { return &*record_; }
   bool is_restoring(const std::string& name) override {
     return name.empty() ? !backup_->pending().is_complete() : backup_->pending().covers(name);
   }
@@ -247,6 +249,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Scheduler maintenance_{"maintenance", 1, [this](const std::string&) { maintain(); }};
   Scrubber scrubber_;
   StatusSampler sampler_;
+  std::optional<ApplicationRecord> record_;
   std::optional<NodeProbe> probe_;
   std::optional<Alerter> alerter_;  // if it has a receiver; the service reports for all volumes
   ConnectionWatch watch_;
@@ -383,6 +386,10 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   sampler_.start(
       {[this] { return summary(); },
        [this] { return measure_lag(roles_->now()->replicas(), *store_, system_clock().wall_ms()); }});
+  record_.emplace(config_, *store_, *backup_, [this] {
+    const std::shared_ptr<PrimaryRole> present = roles_->primary();
+    return present != nullptr ? std::shared_ptr<fuse::Capture>(present, &present->capture()) : nullptr;
+  });
   probe_.emplace(config_, *store_);
   if (config_.alerts.is_set() && !config_.volume)
     alerter_.emplace(config_.alerts, config_.name.empty() ? hostname_ : config_.name + " on " + hostname_,
@@ -407,6 +414,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   storage::refresh_held(*store_, mount_->access(), held);
   if (primary != nullptr && (!elector_ || remains_primary_)) primary->start_forwarding(mount_->access());
   application_->start([this] { return elector_ ? elector_->run_period() : roles_->run_period(); });
+  record_->start();
   if (alerter_) alerter_->start();
   has_started_ = true;
   LOG_INFO("{} {} serves {} from {}, API on {}", role == Role::primary ? "primary" : "replica", hostname_,
@@ -903,6 +911,7 @@ NodeStatus NodeImpl::basic_status() const {
 
 std::vector<Problem> NodeImpl::probe() {
   std::vector<Problem> problems = probe_->run();
+  if (const auto problem = record_->problem()) problems.push_back(*problem);
   if (alerter_) std::ranges::copy(alerter_->problems(), std::back_inserter(problems));
   return problems;
 }
@@ -1115,6 +1124,7 @@ Result<void> NodeImpl::stop() {
   if (role) role->release_mount();
   if (mount_) keep(mount_->stop(static_cast<int>(config_.unmount_wait_ms)));
   if (role) keep(role->stop());
+  if (record_) record_->stop();
   if (backup_) backup_->stop();  // its threads use the roles and the election
   stamper_.stop();
   observer_.set_publisher(nullptr);

@@ -4,12 +4,14 @@
 #include <sys/stat.h>
 
 #include <filesystem>
+#include <future>
 #include <sstream>
 
 #include "api/alerter.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "config/environment_file.h"
+#include "host/compose_project.h"
 #include "host/machine_status.h"
 #include "net/http_server.h"
 #include "net/json_text.h"
@@ -51,6 +53,7 @@ class VolumeService final : public net::HttpHandler {
   Result<void> create(const std::string& name, const json::value& body) EXCLUDES(mutex_);
   Result<void> remove(const std::string& name, ContainerVolume& volume, bool everywhere) EXCLUDES(mutex_);
   json::object describe(const std::string& name, const ContainerVolume& volume) const;
+  void note_versions(const host::Containers& project) const;
   std::string metrics() const;
   Alerter::Observation observe() const;
 
@@ -146,7 +149,8 @@ Result<json::object> VolumeService::call(const std::string& method, const std::s
     return json::object{{"Volumes", std::move(list)}};
   }
   // Docker repeats an interrupted request without its body.
-  if (name.empty()) return make_error(Errc::unavailable, "the service has restarted during this request; try again");
+  if (name.empty())
+    return make_error(Errc::unavailable, "the service has restarted during this request; try again");
   if (!volumes.contains(name)) {
     if (method == "VolumeDriver.Unmount" || method == "VolumeDriver.Remove") return done;
     return make_error(Errc::not_found, "no such volume");
@@ -158,7 +162,13 @@ Result<json::object> VolumeService::call(const std::string& method, const std::s
     // Only sluice-csi sends this field.
     const auto repetition =
         net::json_text(body, "/Repetition") == "ignored" ? Repetition::ignored : Repetition::counts;
-    if (method == "VolumeDriver.Mount") TRY(volume.mount(user, repetition, request.cancelled));
+    if (method == "VolumeDriver.Mount") {
+      auto containers =
+          std::async(std::launch::async, host::list_project_containers, name);  // while the node starts
+      TRY(volume.mount(user, repetition, request.cancelled));
+      if (!user.starts_with(kProcessUser))
+        note_versions(value_or(containers.get(), {}, "the next start notices a missed one"));
+    }
     return json::object{{"Mountpoint", host_.engine_path_of(name)}};
   }
   if (method == "VolumeDriver.Unmount") {
@@ -170,6 +180,17 @@ Result<json::object> VolumeService::call(const std::string& method, const std::s
   if (method != "VolumeDriver.Remove") return make_error(Errc::unsupported, "there is no request " + method);
   TRY(remove(name, volume, true));
   return done;
+}
+
+// All volumes of the project get their point now. One that is not in use gets it at its own next mount.
+void VolumeService::note_versions(const host::Containers& project) const {
+  for (const auto& [name, volume] : all()) {
+    const auto uses_it = [wanted = name](const host::Container& one) { return one.volumes.contains(wanted); };
+    if (volume->user_count() == 0 || std::ranges::none_of(project, uses_it)) continue;
+    const Result<void> noted = host::note_project_start(project, name, volume->client());
+    if (noted.has_error() && noted.error().code != Errc::unavailable)
+      LOG_WARN("{}: `sluice undo update` may not know this version: {}", name, noted.error().message);
+  }
 }
 
 // The option `id` tells a Kubernetes claim from an earlier one with its name.

@@ -304,7 +304,7 @@ std::string ContainerVolume::describe() const {
   return state_ != NodeState::absent ? reason_ : failure_ ? failure_->message : "not in use on this machine";
 }
 
-Result<std::string> ContainerVolume::get(const std::string& target) const {
+ApiClient ContainerVolume::client() const {
   ApiClientOptions options;
   {
     MutexLock lock(mutex_);
@@ -312,7 +312,11 @@ Result<std::string> ContainerVolume::get(const std::string& target) const {
   }
   options.instance = name_;
   options.answer_timeout_ms = 5'000;
-  TRY_ASSIGN(net::HttpResponse response, expect_ok(ApiClient(options).get(target)));
+  return ApiClient(options);
+}
+
+Result<std::string> ContainerVolume::get(const std::string& target) const {
+  TRY_ASSIGN(net::HttpResponse response, expect_ok(client().get(target)));
   return std::move(response.body);
 }
 

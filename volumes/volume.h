@@ -9,15 +9,16 @@
 #include <set>
 #include <thread>
 
+#include "api/api_client.h"
 #include "base/mutex.h"
+#include "host/volume_mount.h"
 #include "net/http_client.h"
 #include "volumes/host.h"
 #include "volumes/life_cycle.h"
 
 namespace sluice::volumes {
 
-/// Followed by a process ID, it names a user that is a command. Such a user ends with its process.
-inline const std::string kProcessUser = "process:";
+using host::kProcessUser;
 
 /// What a second mount() by the same user means. Docker sends one for `docker cp`, and an Unmount after it.
 /// The kubelet only repeats a request.
@@ -54,6 +55,8 @@ class ContainerVolume {
   std::size_t user_count() const EXCLUDES(mutex_);
   /// One line for `docker volume inspect`.
   std::string describe() const EXCLUDES(mutex_);
+  /// For the node's API. Its requests fail unless a node runs.
+  ApiClient client() const EXCLUDES(mutex_);
   /// Sends a request to the node's API, and returns the body. Errc::unavailable if no node answers.
   Result<std::string> get(const std::string& target) const;
 

@@ -19,9 +19,44 @@ std::int64_t period_of(Keep tier, std::int64_t time_ms) {
   return tier == Keep::monthly ? 12 * year + static_cast<unsigned>(date.month()) : year;
 }
 
+/// The progress up to which the point at `index` was the latest one.
+std::int64_t end_ms(const History& history, std::size_t index) {
+  const RestorePoint& point = history.points[index];
+  if (point.replaced_ms != 0) return point.replaced_ms;
+  return index + 1 == history.points.size() ? std::max(history.progress_ms, point.progress_ms)
+                                            : history.points[index + 1].progress_ms;
+}
+
+bool precedes_update(const History& history, const RestorePoint& point) {
+  return std::ranges::count(history.updates, point.number, &Update::point) != 0;
+}
+
+/// Call before the first point with the version `next` is added.
+void note_update(History& history, const ApplicationVersion& next) {
+  constexpr std::size_t kKeptUpdates = 3;
+  constexpr std::int64_t kLongestUpdateMs = 10 * Policy::kMinute;
+  const std::set<std::string> updated = updated_components(history.application, next);
+  if (updated.empty() || history.points.empty()) return;
+  if (Update* const last = history.updates.empty() ? nullptr : &history.updates.back();
+      last != nullptr && updated_components(last->to, history.application).empty()) {
+    // Going back to the former version is part of undoing that update, in whichever order the user does it.
+    if (updated_components(last->from, next).empty()) return;
+    // An updater may replace the containers of a project one by one.
+    const std::set<std::string> earlier = updated_components(last->from, last->to);
+    const RestorePoint* const point = history.find(*last);
+    if (point != nullptr && std::ranges::find_first_of(updated, earlier) == updated.end() &&
+        history.points.back().progress_ms -
+                end_ms(history, static_cast<std::size_t>(point - history.points.data())) <
+            kLongestUpdateMs)
+      return void(last->to = next);
+  }
+  history.updates.push_back({history.points.back().number, history.application, next});
+  if (history.updates.size() > kKeptUpdates) history.updates.erase(history.updates.begin());
+}
+
 /// The progress for which a point stays after `next` has followed it.
 std::int64_t lifetime_ms(const History& history, const RestorePoint& point, const RestorePoint& next) {
-  if (!point.name.empty()) return INT64_MAX;
+  if (!point.name.empty() || precedes_update(history, point)) return INT64_MAX;
   const std::int64_t within_ms =
       history.retention[Keep::within] != 0 ? history.retention[Keep::within] : INT64_MAX;
   const auto ends = [&](std::int64_t interval_ms) {
@@ -35,14 +70,6 @@ std::int64_t lifetime_ms(const History& history, const RestorePoint& point, cons
     if (period_of(tier, point.time_ms) != period_of(tier, next.time_ms))
       longest_ms = std::max(longest_ms, history.retention[tier] * days * Policy::kDay);
   return longest_ms;
-}
-
-/// The progress up to which the point at `index` was the latest one.
-std::int64_t end_ms(const History& history, std::size_t index) {
-  const RestorePoint& point = history.points[index];
-  if (point.replaced_ms != 0) return point.replaced_ms;
-  return index + 1 == history.points.size() ? std::max(history.progress_ms, point.progress_ms)
-                                            : history.points[index + 1].progress_ms;
 }
 
 /// The indexes of the points whose labels are believed, from the last one backwards. Labels contradict each
@@ -86,7 +113,7 @@ const RestorePoint* point_of_age(const History& history, std::int64_t age_ms) {
 
 }  // namespace
 
-bool History::add(RestorePoint point, const Versions& all) {
+bool History::add(RestorePoint point, const Versions& all, const VersionRecord& record) {
   point.number = points.empty() ? 1 : points.back().number + 1;
   Versions changes;
   for (const auto& [name, track] : tracks)
@@ -105,6 +132,8 @@ bool History::add(RestorePoint point, const Versions& all) {
     point.time_ms = std::max(point.time_ms, points.back().time_ms + 1);
   point.progress_ms =
       std::max({point.progress_ms, progress_ms, points.empty() ? 0 : points.back().progress_ms});
+  if (record.precedes_start) note_update(*this, record.version);
+  if (!record.version.empty()) application = record.version;
   for (const auto& [name, version] : changes) tracks[name][point.number] = version;
   points.push_back(std::move(point));
   return true;
@@ -153,6 +182,11 @@ const RestorePoint* History::find(const std::string& name) const {
   return found != points.end() && !name.empty() ? &*found : nullptr;
 }
 
+const RestorePoint* History::find(const Update& update) const {
+  const auto found = std::ranges::find(points, update.point, &RestorePoint::number);
+  return found != points.end() ? &*found : nullptr;
+}
+
 const RestorePoint& History::oldest_continuous() const {
   CHECK(!points.empty());
   const RestorePoint* const oldest =
@@ -194,7 +228,8 @@ Needs History::needs(const std::string& name) const {
          point != points.end() && point->number < end && !needs.lasting.contains(version.id); ++point) {
       const bool ends_interval =
           point + 1 == points.end() || point->time_ms / interval_ms != point[1].time_ms / interval_ms;
-      if (ends_interval || point->is_pinned || !point->name.empty()) needs.lasting.insert(version.id);
+      if (ends_interval || point->is_pinned || !point->name.empty() || precedes_update(*this, *point))
+        needs.lasting.insert(version.id);
     }
   }
   if (needs.retention_ms == 0) return needs;

@@ -8,6 +8,7 @@
 #include <string>
 #include <vector>
 
+#include "backup/archive/application_version.h"
 #include "backup/archive/policy.h"
 #include "backup/store/object_store.h"
 
@@ -22,6 +23,13 @@ struct RestorePoint {
   bool is_pinned = false;        ///< it stays for the whole continuous period
   /// The progress at which the next point followed; 0 until History::thin_out() has seen that one.
   std::int64_t replaced_ms = 0;
+};
+
+/// A change of the application's version. Its point does not expire.
+struct Update {
+  std::uint64_t point = 0;  ///< the number of the last one before `to` started
+  ApplicationVersion from;
+  ApplicationVersion to;
 };
 
 /// What a restore point has of one database, or of the ordinary files.
@@ -82,10 +90,13 @@ struct History {
   std::string damage{};
   std::vector<RestorePoint> points{};     ///< in their order
   std::map<std::string, Track> tracks{};  ///< by the names of Versions
+  ApplicationVersion application{};       ///< at the last point
+  std::vector<Update> updates{};          ///< the last three, the oldest first
 
   /// Appends a point with the state `all`, and sets its number. Does nothing if the last point is
   /// the same, or if `all` has an older version than that point. Returns true if it has appended.
-  bool add(RestorePoint point, const Versions& all);
+  /// If `record` has another version of the application, the point before becomes that of an update.
+  bool add(RestorePoint point, const Versions& all, const VersionRecord& record = {});
   /// Removes the points that the retention no longer keeps, and the versions that only they had.
   void thin_out();
 
@@ -93,6 +104,8 @@ struct History {
   /// the labels of a clock that was ahead.
   const RestorePoint* find(std::int64_t time_ms, std::int64_t now_ms) const;
   const RestorePoint* find(const std::string& name) const;
+  /// nullptr if a damaged list has lost it.
+  const RestorePoint* find(const Update& update) const;
   /// The first point of the continuous period. There must be one.
   const RestorePoint& oldest_continuous() const;
   /// Leaves out the names that are absent.

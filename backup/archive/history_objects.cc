@@ -39,6 +39,13 @@ std::string encode_history(const History& from, std::uint64_t first) {
   to.set_loss_found_at_ms(from.loss_found_at_ms);
   to.set_stored_bytes(from.stored_bytes);
   to.mutable_damaged_objects()->Add(from.damaged_objects.begin(), from.damaged_objects.end());
+  if (!from.application.empty()) to.set_application(encode_version({from.application}));
+  for (const Update& update : from.updates) {
+    history::Update& one = *to.add_updates();
+    one.set_point(update.point);
+    one.set_from(encode_version({update.from}));
+    one.set_to(encode_version({update.to}));
+  }
   for (const RestorePoint& point : from.points) {
     if (point.number < first) continue;
     history::Point& one = *to.add_points();
@@ -93,6 +100,10 @@ bool decode_history(std::string_view bytes, History& to) {
   to.loss_found_at_ms = from.loss_found_at_ms();
   to.stored_bytes = from.stored_bytes();
   to.damaged_objects = {from.damaged_objects().begin(), from.damaged_objects().end()};
+  to.application = decode_version(from.application()).version;
+  to.updates.clear();
+  for (const history::Update& one : from.updates())
+    to.updates.push_back({one.point(), decode_version(one.from()).version, decode_version(one.to()).version});
   for (const history::Point& one : from.points())
     to.points.push_back(
         {one.number(), one.time_ms(), one.progress_ms(), one.name(), one.is_pinned(), one.replaced_ms()});

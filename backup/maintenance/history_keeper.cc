@@ -39,7 +39,7 @@ Result<void> HistoryKeeper::reload() {
     stored.interval_ms = policy_.compaction_intervals_ms[0];
     history_ = std::move(stored);
     saved_progress_ms_ = history_.progress_ms;
-    for (const auto& [point, all] : unsaved_) history_.add(point, all);
+    for (const auto& [point, all, record] : unsaved_) history_.add(point, all, record);
   }
   is_current_ = true;
   return {};
@@ -52,10 +52,10 @@ std::int64_t HistoryKeeper::progress_at(MonotonicTime time) const {
   return saved_progress_ms_ + std::min(elapsed_ms, 2 * kProgressPerCompleteList);
 }
 
-void HistoryKeeper::add(std::int64_t time_ms, const Versions& all) {
+void HistoryKeeper::add(std::int64_t time_ms, const Versions& all, const VersionRecord& record) {
   MutexLock lock(mutex_);
   const RestorePoint point{.time_ms = time_ms, .progress_ms = progress_at(clock_.now())};
-  if (history_.add(point, all)) unsaved_.emplace_back(point, all);
+  if (history_.add(point, all, record)) unsaved_.emplace_back(point, all, record);
 }
 
 Result<void> HistoryKeeper::save(std::optional<FunctionRef<Result<void>(History&)>> edit) {
@@ -121,7 +121,7 @@ Result<void> HistoryKeeper::write(std::optional<FunctionRef<Result<void>(History
   saved_progress_ms_ = history_.progress_ms;
   saved_at_ = now;
   unsaved_.erase(unsaved_.begin(), unsaved_.begin() + static_cast<std::ptrdiff_t>(saved));
-  for (const auto& [point, all] : unsaved_) history_.add(point, all);
+  for (const auto& [point, all, record] : unsaved_) history_.add(point, all, record);
   return {};
 }
 

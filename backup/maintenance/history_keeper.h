@@ -26,7 +26,7 @@ class HistoryKeeper {
   /// Must succeed before the term's first upload. `has_older_objects`: the backup is not new. Blocks.
   Result<void> load(bool has_older_objects) EXCLUDES(write_mutex_, mutex_);
   /// Adds a restore point, which the next save() stores. Does not block.
-  void add(std::int64_t time_ms, const Versions& all) EXCLUDES(mutex_);
+  void add(std::int64_t time_ms, const Versions& all, const VersionRecord& record = {}) EXCLUDES(mutex_);
   /// Stores the new points and the progress, and lets the retention remove points. `edit`, if set, first
   /// changes the list, or refuses with an error. Blocks.
   ///   Errc::stale_epoch  a later primary writes the backup
@@ -69,7 +69,7 @@ class HistoryKeeper {
 
   mutable Mutex mutex_{"HistoryKeeper"};
   History history_ GUARDED_BY(mutex_);  ///< the stored list, with the unsaved points
-  std::vector<std::pair<RestorePoint, Versions>> unsaved_ GUARDED_BY(mutex_);
+  std::vector<std::tuple<RestorePoint, Versions, VersionRecord>> unsaved_ GUARDED_BY(mutex_);
   std::int64_t saved_progress_ms_ GUARDED_BY(mutex_) = 0;
   MonotonicTime saved_at_ GUARDED_BY(mutex_) = clock_.now();
 };

@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "storage/tree/manifest/extended_attributes.h"
+
 namespace sluice::backup {
 
 std::optional<Attributes> current_attributes(const storage::Store& local, const storage::Database& database) {
@@ -32,9 +34,37 @@ void PointRecorder::note_unknown(const std::string& name) {
   versions_[name] = {0, Version::State::unknown};
 }
 
-// The databases come first, so that the files of their commits are in the cut (I18).
 std::set<std::string> PointRecorder::cut(std::optional<FunctionRef<Cursor()>> read_files) {
   MutexLock lock(mutex_);
+  return make_cut([&](Cut& cut) REQUIRES(mutex_) {
+    cut.manifest_end = read_files ? read_end_ = (*read_files)() : local_.manifest().end();
+    if (!read_files && files_ && files_->first == cut.manifest_end) cut.files = files_->second;
+  });
+}
+
+std::set<std::string> PointRecorder::hold_cut() {
+  MutexLock lock(mutex_);
+  return make_cut([&](Cut& cut) REQUIRES(mutex_) {
+    HeldFiles held;
+    held.all = local_.manifest().read(held.end).value_or(storage::ManifestUpdate());
+    cut.manifest_end = held.end;
+    if (files_ && files_->first == cut.manifest_end) cut.files = files_->second;
+    cut.held = std::make_shared<HeldFiles>(std::move(held));
+  });
+}
+
+std::shared_ptr<const PointRecorder::HeldFiles> PointRecorder::held_files() const {
+  MutexLock lock(mutex_);
+  for (const Cut& cut : cuts_)
+    if (cut.held && !cut.files && cut.manifest_end >= read_end_ &&
+        (!files_ || files_->first < cut.manifest_end))
+      return cut.held;
+  return nullptr;
+}
+
+// The databases come first, so that the files of their commits are in the cut (I18). The application's
+// version comes last, so that no cut with a change by a new version has the former one.
+std::set<std::string> PointRecorder::make_cut(FunctionRef<void(Cut&)> note_files) {
   std::set<std::string> names;
   {
     MutexLock changes(changes_mutex_);
@@ -55,8 +85,9 @@ std::set<std::string> PointRecorder::cut(std::optional<FunctionRef<Cursor()>> re
     cut.databases[name].stop = {cut.number, txid, current_attributes(local_, *database)};
     cut.time_ms = std::max(cut.time_ms, database->timestamp_ms());
   }
-  cut.manifest_end = read_files ? read_end_ = (*read_files)() : local_.manifest().end();
-  if (!read_files && files_ && files_->first == cut.manifest_end) cut.files = files_->second;
+  note_files(cut);
+  cut.application =
+      storage::find_attribute(local_.manifest().find("").attributes, storage::kVersionAttribute);
 
   // The label is the time of the last change, if that is known.
   const std::int64_t now_ms = context_.clock.wall_ms();
@@ -100,13 +131,14 @@ bool PointRecorder::splits_rename(const std::string& name) const {
 }
 
 bool PointRecorder::may_become_point(const Cut& cut) const {
-  return !cut.splits_rename && (cut.files || cut.manifest_end == read_end_);
+  return !cut.splits_rename && (cut.files || cut.held || cut.manifest_end == read_end_);
 }
 
 /// An uploader that is behind may skip a cut if the same interval has a later one that is as useful.
 bool PointRecorder::is_required(std::size_t index) const {
   const std::int64_t interval_ms = context_.policy.compaction_intervals_ms[0];
   const Cut& cut = cuts_[index];
+  if (cut.held) return true;
   for (std::size_t i = index + 1;
        i < cuts_.size() && cuts_[i].time_ms / interval_ms == cut.time_ms / interval_ms; ++i)
     if (may_become_point(cuts_[i]) || !may_become_point(cut)) return false;
@@ -178,7 +210,7 @@ void PointRecorder::finish_cuts() {
     for (const auto& [name, position] : cut.databases) versions_[name] = *position.version;
     if (*cut.files != 0) versions_[""] = {*cut.files, Version::State::present};
     completed_ = cut.number;
-    complete_(cut.time_ms, versions_);
+    complete_(cut.time_ms, versions_, decode_version(cut.application));
     std::erase_if(versions_, [](const auto& one) { return one.second.state == Version::State::absent; });
     cuts_.pop_front();
   }

@@ -24,7 +24,8 @@ class PointRecorder {
  public:
   using Cursor = storage::Manifest::Cursor;
   /// Receives each restore point, in order, while the recorder is locked.
-  using Complete = std::function<void(std::int64_t time_ms, const Versions& all)>;
+  using Complete =
+      std::function<void(std::int64_t time_ms, const Versions& all, const VersionRecord& application)>;
   /// A position at which an upload of one database has to end.
   struct Stop {
     std::uint64_t cut = 0;
@@ -47,6 +48,16 @@ class PointRecorder {
   /// Makes a cut, and returns the databases that have to be uploaded for it. `read_files`, if set, begins an
   /// upload of the files, and returns the end of the manifest that it has read.
   std::set<std::string> cut(std::optional<FunctionRef<Cursor()>> read_files) EXCLUDES(mutex_, changes_mutex_);
+  /// Makes a cut that stays until the uploaders have reached it, even through an outage. It keeps the present
+  /// versions of all files readable for that. Returns the same.
+  std::set<std::string> hold_cut() EXCLUDES(mutex_, changes_mutex_);
+  /// The files of a held cut.
+  struct HeldFiles {
+    Cursor end = 0;
+    storage::ManifestUpdate all;
+  };
+  /// Those of the first held cut that still waits for them; nullptr if there is none.
+  std::shared_ptr<const HeldFiles> held_files() const EXCLUDES(mutex_);
   /// The positions that the uploads of `name` still have to reach, in order.
   std::vector<Stop> stops(const std::string& name) const EXCLUDES(mutex_);
   /// The end of the manifest at the first cut that has `txid` of `name`; the highest cursor if there is none.
@@ -77,8 +88,12 @@ class PointRecorder {
     std::optional<std::uint64_t> files{};
     std::map<std::string, Position> databases{};  ///< those that have changed since the previous cut
     bool splits_rename = false;
+    std::shared_ptr<const HeldFiles> held{};
+    std::string application{};  ///< storage::kVersionAttribute
   };
 
+  std::set<std::string> make_cut(FunctionRef<void(Cut&)> note_files) REQUIRES(mutex_)
+      EXCLUDES(changes_mutex_);
   bool is_required(std::size_t index) const REQUIRES(mutex_);
   bool may_become_point(const Cut& cut) const REQUIRES(mutex_);
   bool splits_rename(const std::string& name) const REQUIRES(mutex_);

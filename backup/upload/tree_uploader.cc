@@ -59,7 +59,8 @@ Result<TreeOrigin> TreeUploader::upload(const UploadRequest& request, Adoption a
   for (int conflicts = 0;;) {
     Result<void> done = is_head_loaded_ ? Result<void>() : load_head(request.take_over, adoption);
     if (done.has_value() && !first_head_) first_head_ = head_.identity();
-    if (done.has_value()) done = upload_changes(request.check, around_read);
+    const auto held = recorder_.held_files();
+    if (done.has_value()) done = upload_changes(request.check, around_read, held.get());
     set_progress(std::nullopt);
     if (done.has_value()) done = leave_first_point_behind();
     if (done.has_value()) {
@@ -67,6 +68,7 @@ Result<TreeOrigin> TreeUploader::upload(const UploadRequest& request, Adoption a
       uploaded_end_ = cursor_;
       recorder_.reached_files(cursor_, uploaded_identity_);
       has_foreign_head_ = head_.points != 0 && head_.origin.cluster != context_.lineage.cluster;
+      if (held) continue;  // the present state follows
       return head_.origin;
     }
     is_head_loaded_ = false;  // a failed write may have reached the store
@@ -159,7 +161,8 @@ TreeOrigin TreeUploader::origin_at(std::int64_t time_ms, std::uint64_t sequence)
           sequence};
 }
 
-Result<void> TreeUploader::upload_changes(bool checks_all, const AroundRead& around_read) {
+Result<void> TreeUploader::upload_changes(bool checks_all, const AroundRead& around_read,
+                                          const PointRecorder::HeldFiles* held) {
   const std::int64_t since_ms = waiting_since_ms_;
   const bool starts_over = head_.points == 0 || head_.damage.has_value();
   std::uint64_t new_generation = 0;
@@ -186,7 +189,10 @@ Result<void> TreeUploader::upload_changes(bool checks_all, const AroundRead& aro
                        .value_or(storage::ManifestUpdate());
     return cursor_;
   };
-  around_read ? around_read(read) : void(read());
+  if (held != nullptr)
+    std::tie(cursor_, point.update) = std::tie(held->end, held->all);
+  else
+    around_read ? around_read(read) : void(read());
   // After a power failure, the node would take files that only the backup has for another server's.
   ignore_error(local_.manifest_file().sync(), "a full disk must not stop the backup");
   std::set<std::string> touched = keep_only_changes(point.update);

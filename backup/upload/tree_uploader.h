@@ -77,7 +77,8 @@ class TreeUploader {
   void note_findings(const Tree& stored, std::uint64_t uploaded_before,
                      const std::set<storage::Digest>& damaged) EXCLUDES(mutex_);
   Result<void> check_may_continue(Adoption adoption) const REQUIRES(mutex_);
-  Result<void> upload_changes(bool checks_all, const AroundRead& around_read) REQUIRES(mutex_);
+  Result<void> upload_changes(bool checks_all, const AroundRead& around_read,
+                              const PointRecorder::HeldFiles* held) REQUIRES(mutex_);
   std::set<std::string> keep_only_changes(storage::ManifestUpdate& update) const REQUIRES(mutex_);
   void add_modifications(Point& point, std::set<std::string> paths, bool checks_all) const REQUIRES(mutex_);
   Result<void> append(Points& changes) REQUIRES(mutex_);

@@ -329,6 +329,14 @@ paths:
           responses: {"200": {description: An internal format, content: {application/octet-stream: {}}}, default: *error}}
   /v1/application/user:
     get: {operationId: applicationUser, summary: The numeric user and group of the application's service, x-role: member, responses: *changed}
+  /v1/application/version:
+    get:
+      operationId: applicationVersion
+      summary: The recorded version of the application, in an internal format
+      x-role: admin
+      responses: &record {"200": {description: The record, content: {application/json: {schema: {type: object, properties: {record: {type: string}}}}}}, default: *error}
+    post: {operationId: recordApplicationVersion, summary: Records the version that is about to start, x-role: admin,
+           parameters: [{name: record, in: query, required: true, schema: {type: string}}], responses: *record}
   /v1/application/stop:
     post: {operationId: stopApplication, summary: Stops the application on this node and keeps it stopped, x-role: admin,
            parameters: [{name: restore, in: query, description: Marks the stop as that of a restore, schema: {type: boolean}}], responses: *changed}
@@ -584,7 +592,7 @@ components:
             properties:
               {url: *string, lag_ms: *integer, uploaded_ms: *integer, verified_ms: *integer, is_failing: *boolean, restorable_from_ms: *integer,
                named_points: &points {type: array, items: {type: object, properties: {name: *string, time_ms: *integer, is_lost: *boolean}}},
-               kept_points: *points, stored_bytes: *integer, bytes_left: *integer, time_left_ms: *integer}
+               kept_points: *points, updates: *points, stored_bytes: *integer, bytes_left: *integer, time_left_ms: *integer}
         primary_changes:
           type: array
           description: Newest first.

@@ -72,6 +72,7 @@ class CaptureImpl final : public Capture, SideFileObserver {
   Result<void> check_logged(const std::string& name) override;
   void publish_files(storage::OpenFileRule rule) override { tree_.publish_all(rule); }
   Result<void> set_application_attribute(const std::optional<std::string>& value) override;
+  Result<void> set_root_attribute(const char* name, const std::optional<std::string>& value) override;
   using Capture::capture_all;
   Result<void> capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) override;
   bool has_captured_all() override;
@@ -459,11 +460,16 @@ Result<void> CaptureImpl::check_leading() {
   return make_error(Errc::unavailable, "this node is stepping down as the primary");
 }
 
-Result<void> CaptureImpl::set_application_attribute(const std::optional<std::string>& value) {
+Result<void> CaptureImpl::set_root_attribute(const char* name, const std::optional<std::string>& value) {
   TRY(check_leading());
-  TRY(storage::write_application_attribute(context_.store.locate(""), value));
+  TRY(storage::write_root_attribute(context_.store.locate(""), name, value));
   TRY(context_.store.fs().sync_directory(context_.store.fs_dir()));
   tree_.attributes_changed("");
+  return {};
+}
+
+Result<void> CaptureImpl::set_application_attribute(const std::optional<std::string>& value) {
+  TRY(set_root_attribute(storage::kApplicationAttribute, value));
   if (tree_.sync_tree("") == Published::yes) return {};
   return make_error(Errc::unavailable,
                     "the application's stop or start has not reached the other nodes, so a failover can undo "

@@ -43,6 +43,11 @@ class InPlaceRestore {
   Result<void> run() {
     if (options_.force) TRY(find_damaged_paths());
     TRY(observe());
+    if (options_.pass == InPlaceOptions::Pass::count) {
+      print_line(fmt::format("{} database(s), file(s) and directories in {} have changed since then",
+                             plan_.changes.size(), description_.mountpoint));
+      return {};
+    }
     if (plan_.skipped != 0)
       print_line(fmt::format(
           "skipping {} path(s) that are now local or excluded from the backup; restore them with -o",
@@ -53,11 +58,17 @@ class InPlaceRestore {
       print_line(options_.force ? "nothing differs from that state"
                                 : "nothing has been changed since then; if the disk may have damaged the "
                                   "data, add --force, which reads all of it");
-    if (options_.is_dry_run || (plan_.changes.empty() && !description_.is_half_restored)) return {};
+    if (options_.is_dry_run ||
+        (plan_.changes.empty() && !description_.is_half_restored && !options_.before_switch))
+      return {};
 
     TRY_ASSIGN(staging_, Staging::open(description_, wanted_));
     for (int round = 1;; ++round) {
       if (const Result<void> prepared = prepare(); prepared.has_error()) return give_up(prepared.error());
+      if (options_.pass == InPlaceOptions::Pass::download) {
+        staging_->keep();
+        return {};
+      }
       const Result<bool> is_complete = stop_writers();
       if (is_complete.has_value() && *is_complete) break;
       const Result<void> resumed = resume_writers(description_.is_half_restored);
@@ -187,7 +198,9 @@ class InPlaceRestore {
     if (is_undo()) TRY(node_.set_only_writer(true));
     TRY(observe());
     TRY(staging_->check_room(plan_, present_));
-    return staging_->missing(plan_).empty();
+    if (!staging_->missing(plan_).empty()) return false;
+    if (options_.before_switch) TRY(options_.before_switch());
+    return true;
   }
 
   /// The application must not see what an earlier restore has left unfinished.
@@ -279,9 +292,7 @@ class InPlaceRestore {
 
   static Result<void> set_attributes(const confined::Path& path, const storage::ManifestEntry& entry) {
     storage::ManifestEntry wanted = entry;
-    storage::Attributes attributes =
-        storage::decode_attributes(std::exchange(wanted.attributes, "")).value_or(storage::Attributes());
-    attributes.erase(storage::kApplicationAttribute);
+    const storage::Attributes attributes = storage::client_attributes(std::exchange(wanted.attributes, ""));
     if (entry.is_file() || entry.type == storage::EntryType::directory)
       TRY(check_call("set its extended attributes",
                      storage::write_attributes(path, storage::encode_attributes(attributes))));

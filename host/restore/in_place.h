@@ -28,6 +28,11 @@ struct InPlaceOptions {
   bool force = false;
   bool keeps_running = false;
   std::string way_back{};  ///< is printed before the time of the present state
+  /// A first pass only says how much differs, or only downloads that for the next pass.
+  enum class Pass { count, download, all };
+  Pass pass = Pass::all;
+  /// If set, it runs once the application has stopped and all is downloaded. An error changes nothing.
+  std::function<Result<void>()> before_switch{};
 };
 
 /// Downloads the differences while the application runs. Only then does it stop the application, and from

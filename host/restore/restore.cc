@@ -16,6 +16,7 @@
 #include "host/restore/restored_file.h"
 #include "host/restore/restored_tree.h"
 #include "host/restore/time_phrase.h"
+#include "host/settings.h"
 #include "process/exit_code.h"
 #include "storage/tree/manifest/extended_attributes.h"
 #include "storage/types/database_name.h"
@@ -261,11 +262,27 @@ class RestoreRun final : Downloads {
     }
     TRY_ASSIGN(const WantedState wanted,
                source == Source::database ? wanted_database() : wanted_scope(source));
-    return restore_in_place(
-        *node, wanted, *this,
-        {a_.is_dry_run, a_.force, a_.keeps_running,
-         a_.mode == Mode::undo ? "to return to the present state, run: " + undo_command(a_)
-                               : "to undo this, repeat the command with --timestamp "});
+    // It is read now, because nothing after the switch may need the bucket.
+    const auto top = tree_.entries.find("");
+    const bool shows_settings =
+        a_.mode == Mode::undo && a_.pass == InPlaceOptions::Pass::all && top != tree_.entries.end();
+    const auto settings = backup::read_settings(
+        *root_.store,
+        shows_settings ? storage::find_attribute(top->second.attributes, storage::kSettingsAttribute) : "");
+    TRY_ASSIGN(const NodeDescription description, node->describe());
+    const Result<void> restored =
+        restore_in_place(*node, wanted, *this,
+                         {a_.is_dry_run, a_.force, a_.keeps_running,
+                          a_.mode == Mode::undo ? "to return to the present state, run: " + undo_command(a_)
+                                                : "to undo this, repeat the command with --timestamp ",
+                          a_.pass, a_.before_switch});
+    // Other settings may be the reason why the application has not started.
+    const Result<void> shown =
+        settings.has_value() ? show_former_settings(*settings, a_.is_dry_run ? "" : description.data_dir)
+                             : settings.error();
+    if (shown.has_error())
+      print_error("warning: cannot show the settings of that time: " + shown.error().message);
+    return restored;
   }
 
   /// The part of the URL after the primary's own backup URL.
@@ -326,8 +343,7 @@ class RestoreRun final : Downloads {
                        wanted_entries(selection)};
     if (const auto top = tree_.entries.find(""); top != tree_.entries.end()) {
       if (source == Source::everything) wanted.entries.insert(*top);
-      wanted.service_user = storage::decode_attributes(top->second.attributes)
-                                .value_or(storage::Attributes())[storage::kServiceUserAttribute];
+      wanted.service_user = storage::find_attribute(top->second.attributes, storage::kServiceUserAttribute);
     }
     for (std::string path = storage::manifest_parent(name_); !path.empty();
          path = storage::manifest_parent(path))

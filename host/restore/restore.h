@@ -2,6 +2,7 @@
 #pragma once
 
 #include "host/restore/backup_source.h"
+#include "host/restore/in_place.h"
 
 namespace sluice::host {
 
@@ -23,6 +24,9 @@ struct RestoreArguments : NodeArguments {
   bool is_dry_run = false;
   bool if_db_not_exists = false;
   bool if_replica_exists = false;
+  bool is_confirmed = false;  ///< by --yes
+  InPlaceOptions::Pass pass = InPlaceOptions::Pass::all;
+  std::function<Result<void>()> before_switch{};  ///< see InPlaceOptions
 };
 
 /// A decimal number, or 16 hexadecimal digits.

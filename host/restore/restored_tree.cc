@@ -147,9 +147,7 @@ Result<void> restore_attributes(const confined::Path& file, const ManifestEntry&
     return err == 0 || err == EOPNOTSUPP ? Result<void>()
                                          : errno_error("its content is restored, but not its " + what, err);
   };
-  storage::Attributes attributes =
-      storage::decode_attributes(entry.attributes).value_or(storage::Attributes());
-  attributes.erase(storage::kApplicationAttribute);
+  storage::Attributes attributes = storage::client_attributes(entry.attributes);
   attributes.erase(storage::kServiceUserAttribute);
   if (!attributes.empty())
     TRY(check("extended attributes",

@@ -15,6 +15,7 @@
 #include "net/stream.h"
 #include "server/api/diverged_api.h"
 #include "server/api/election_rpc.h"
+#include "server/backup/application_record.h"
 #include "server/backup/backup_api.h"
 #include "server/backup/branch.h"
 #include "server/overview/local_view.h"
@@ -219,6 +220,8 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"POST", "/v1/application/start", {admin}, with_role, slow, &Api::application},
       {"POST", "/v1/application/restart", {admin}, with_role, slow, &Api::application},
       {"GET", "/v1/application/user", {member}, always, remote, &Api::application_user},
+      {"GET", "/v1/application/version", {admin}, by_primary, control, &Api::application_version},
+      {"POST", "/v1/application/version", {admin}, by_primary, control, &Api::application_version},
       {"GET", "/v1/contents", {admin}, by_primary, slow, &Api::contents},
       {"POST", "/v1/barrier", {member}, by_primary, control, &Api::issue_barrier},
       {"GET", "/v1/barrier/*", {member}, with_role, control, &Api::check_barrier},
@@ -671,7 +674,25 @@ Api::Response Api::adopt(const Call& call) {
   return ok_response();
 }
 
+Api::Response Api::application_version(const Call& call) {
+  ApplicationRecord& record = *node_.application_record();
+  if (call.request.method == "POST") {
+    const backup::VersionRecord given = backup::decode_version(call.request.parameter("record"));
+    if (given.version.empty())
+      return make_error(Errc::invalid_argument, "the parameter `record` names no version");
+    TRY(record.set_version(given, call.request.cancelled));
+  }
+  return json_response({{"record", clean_utf8(record.version())}});
+}
+
 Api::Response Api::backup(const Call& call) {
+  if (ApplicationRecord* const record = node_.application_record()) {
+    using enum ApplicationRecord::Upload;
+    const bool verifies = call.request.path[2] == "verify";
+    // Trouble with the settings must not keep an undo from saving the data.
+    if (const Result<void> saved = record->save_settings(verifies ? always : if_changed); verifies)
+      TRY(saved);
+  }
   std::map<std::string, Error> uncaptured;
   if (const std::string name = call.request.parameter("database"); name.empty()) {
     // A database that cannot be captured must not keep the others from being uploaded.

@@ -70,6 +70,8 @@ class ApiElection {
   virtual Result<void> prepare_sync_mode(storage::SyncMode mode) = 0;
 };
 
+class ApplicationRecord;
+
 struct BarrierToken {
   Watermark watermark;
   std::uint32_t epoch_id = 0;  ///< see storage::LineageEpoch::id
@@ -120,6 +122,8 @@ class ApiNode {
   virtual storage::Store& store() = 0;
   virtual EventHub& events() = 0;
   virtual const NodeBackup& backup() = 0;
+  /// nullptr only in tests.
+  virtual ApplicationRecord* application_record() { return nullptr; }
   /// True while a recovery has yet to download the database `name`, or any one if it is empty. Takes no lock
   /// in the second case.
   virtual bool is_restoring(const std::string& /*name*/) { return false; }
@@ -191,6 +195,7 @@ class Api final : public net::HttpHandler {
   Response upgrade(const Call& call);
   Response application(const Call& call);
   Response application_user(const Call& call);
+  Response application_version(const Call& call);
   Response contents(const Call& call);
   Response limit_last_upload(const Call& call);
   Response issue_barrier(const Call& call);

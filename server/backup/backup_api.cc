@@ -69,6 +69,9 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
   if (action.ends_with("point") && !is_plain_name(point))
     return make_error(Errc::invalid_argument,
                       "'" + point + "' is not a name of letters, digits, '-', '_' and '.'");
+  if (action == "add-point" && point == "update")
+    return make_error(Errc::invalid_argument,
+                      "`sluice undo update` has its own meaning; choose another name");
   if (action == "remove-point") return remove_point(destinations, point);
   if (action == "shorten") return shorten_retention(destinations, request.parameter("confirm") != "1");
   // A check lists the whole backup, which takes too long for a named point.

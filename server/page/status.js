@@ -116,7 +116,9 @@ function showRestorePoints(status) {
   const to = Math.max(from, status.time_ms - backup.lag_ms);
   const named = backup.named_points.filter(point => isPlainName(point.name));
   const kept = (backup.kept_points ?? []).map(point => ({...point, name: new Date(point.time_ms).toISOString(), label: new Date(point.time_ms).toLocaleDateString()}));
-  const points = [...named, ...kept].filter(point => !point.is_lost);
+  const updates = (backup.updates ?? []).map((point, index, all) => ({
+    ...point, is_update: true, label: untrusted(`Update of ${point.name}`), name: index === all.length - 1 ? "update" : new Date(point.time_ms).toISOString()}));
+  const points = [...named, ...kept, ...updates].filter(point => !point.is_lost);
   const chosen = points.find(point => point.name === choice?.name) ??
                  {time_ms: Math.min(to, Math.max(from, choice?.time_ms ?? Math.floor(to / 1000 - 600) * 1000))};
   if (choice === null && to - from > 600000) choice = chosen;  // the command must not change while it is copied
@@ -133,7 +135,8 @@ function showRestorePoints(status) {
       svgElement("line", {x1: left, x2: right, y1: 18, y2: 18}), svgElement("rect", {x: left, y: 11, width: x(to) - left, height: 14, rx: 4}),
       label(left, "start", `${new Date(from).toLocaleString()}, ${duration(status.time_ms - from)} ago`),
       label(right, "end", backup.lag_ms < 5000 ? "now" : `the last ${duration(backup.lag_ms)} are not backed up`),
-      ...points.map(point => svgElement("circle", {cx: x(point.time_ms), cy: 18, r: 6}, svgElement("title", {}, point.name))),
+      ...points.map(point => svgElement("circle", {class: point.is_update ? "update" : "", cx: x(point.time_ms), cy: 18, r: 6},
+                                         svgElement("title", {}, point.is_update ? point.label.textContent : point.name))),
       svgElement("line", {class: "chosen", x1: x(chosen.time_ms), x2: x(chosen.time_ms), y1: 2, y2: 33}));
   const buttons = points.map(point => Object.assign(element("button", "", point.label ?? point.name), {onclick: () => choose(point)}));
   byId("timeline").replaceChildren(chart, ...buttons);

@@ -14,6 +14,7 @@ from selenium import webdriver
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
+from versions_test import start_version
 
 HOSTILE = {  # a name, and how the page must show it
     "<img src=x onerror=alert(1)>.db": "<img src=x onerror=alert(1)>.db",
@@ -93,6 +94,18 @@ class Page(ClusterCase):
         self.screenshot("timeline")
         self.sluice(*self.text("#command").split()[1:])
         self.assertEqual((dump(node.path("app.db")), os.path.exists(node.path("photo"))), (first, False))
+
+    def test_timeline_marks_an_update(self):
+        node = self.node("node", extra=["--backup", f"file://{self.root}/backup", "--set", "name=shop"])
+        for version in "1.0", "<b>2.0":
+            start_version(node, version)
+            add_rows(node.path("app.db"))
+            self.sluice("backup", "sync")
+        self.browser.get(node.url)
+        self.wait_for("#timeline button", "Update of app.service from app=1.0 to app=<b>2.0")
+        self.assertEqual(len(self.browser.find_elements(By.CSS_SELECTOR, "#timeline circle.update")), 1)
+        self.browser.find_element(By.CSS_SELECTOR, "#timeline button").click()
+        self.assertEqual(self.text("#command"), "sluice undo --instance shop update")
 
     def test_healthy_and_degraded_cluster(self):
         first, second, third = self.start_cluster()

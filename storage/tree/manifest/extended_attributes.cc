@@ -44,7 +44,18 @@ std::optional<Attributes> decode_attributes(std::string_view text) {
 }
 
 bool is_client_attribute(std::string_view name) {
-  return is_replicated(name) && name != kApplicationAttribute;
+  return is_replicated(name) && name != kApplicationAttribute && name != kVersionAttribute &&
+         name != kSettingsAttribute;
+}
+
+Attributes client_attributes(std::string_view encoded) {
+  Attributes attributes = decode_attributes(encoded).value_or(Attributes());
+  std::erase_if(attributes, [](const auto& one) { return !is_client_attribute(one.first); });
+  return attributes;
+}
+
+std::string find_attribute(std::string_view encoded, const char* name) {
+  return decode_attributes(encoded).value_or(Attributes())[name];
 }
 
 Attributes list_attributes(int fd) {
@@ -99,13 +110,13 @@ int change_attribute(int fd, const std::string& name, const std::optional<std::s
   return ::fsetxattr(fd, name.c_str(), value->data(), value->size(), flags) == 0 ? 0 : errno;
 }
 
-Result<void> write_application_attribute(const confined::Path& root,
-                                         const std::optional<std::string>& value) {
+Result<void> write_root_attribute(const confined::Path& root, const char* name,
+                                  const std::optional<std::string>& value) {
   UniqueFd fd;
   if (const int err = confined::open(root, O_RDONLY, 0, fd))
     return errno_error("open the data directory", err);
-  const int rc = value ? ::fsetxattr(fd.get(), kApplicationAttribute, value->data(), value->size(), 0)
-                       : ::fremovexattr(fd.get(), kApplicationAttribute);
+  const int rc =
+      value ? ::fsetxattr(fd.get(), name, value->data(), value->size(), 0) : ::fremovexattr(fd.get(), name);
   if (rc == 0 || (!value && (errno == ENODATA || errno == EOPNOTSUPP))) return {};
   if (errno == EOPNOTSUPP)
     return make_error(Errc::unsupported, "the data directory has no extended attributes");

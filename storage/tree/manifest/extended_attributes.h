@@ -25,8 +25,13 @@ using Attributes = std::map<std::string, std::string>;  ///< the value by the na
 /// It replicates and is backed up like a client's attribute, which version 0.2 takes it for, but clients
 /// cannot use it.
 inline constexpr const char* kApplicationAttribute = "user.sluice-application";
-/// Sets or removes it. Errc::unsupported if the file system has no extended attributes.
-Result<void> write_application_attribute(const confined::Path& root, const std::optional<std::string>& value);
+/// Two more of that kind: the version of the application that last started
+/// (backup/archive/application_version.h), and the copy of its settings (backup/archive/settings.h).
+inline constexpr const char* kVersionAttribute = "user.sluice-version";
+inline constexpr const char* kSettingsAttribute = "user.sluice-settings";
+/// Sets or removes one of these three. Errc::unsupported if the file system has no extended attributes.
+Result<void> write_root_attribute(const confined::Path& root, const char* name,
+                                  const std::optional<std::string>& value);
 /// On the root directory: "UID:GID" of the application's service (process/service_user.h). Only root may
 /// change it.
 inline constexpr const char* kServiceUserAttribute = "user.sluice-service-user";
@@ -37,8 +42,12 @@ inline constexpr const char* kOnlyWriterAttribute = "user.sluice.only-writer";
 /// Convert from and to ManifestEntry::attributes. nullopt if `text` is malformed.
 std::optional<Attributes> decode_attributes(std::string_view text);
 std::string encode_attributes(const Attributes& attributes);
+/// The value of `name` among the `encoded` attributes; empty if they lack it.
+std::string find_attribute(std::string_view encoded, const char* name);
 
 bool is_client_attribute(std::string_view name);
+/// Those of the `encoded` attributes that clients can use.
+Attributes client_attributes(std::string_view encoded);
 /// The replicated attributes of an open file.
 Attributes list_attributes(int fd);
 /// The value for ManifestEntry::attributes. It is empty if the file system has no extended attributes.

@@ -45,7 +45,9 @@ struct SimulatedTerm {
       policy, lineage, renames, local.clock(), {local.tmp_dir(), [] { return false; }, false}, {}};
   HistoryKeeper keeper{store, policy, local.clock(), lineage, [] { return false; }};
   PointRecorder recorder{local, context,
-                         [this](std::int64_t time_ms, const Versions& all) { keeper.add(time_ms, all); }};
+                         [this](std::int64_t time_ms, const Versions& all, const VersionRecord& application) {
+                           keeper.add(time_ms, all, application);
+                         }};
   Uploader uploader{context, Archive(store, name), local.find(name)};
   TreeUploader tree{context, local, store, recorder};
   Maintainer maintainer{Archive(store, name), policy, local.clock(), [this](const DatabasePoint& head) {

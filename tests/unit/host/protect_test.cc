@@ -51,6 +51,10 @@ class ModelMachine final : public Machine, public Systemd {
     TRY(faults.at("has_backup"));
     return !backup.empty();
   }
+  Result<backup::Settings> stored_settings(const Config&) override {
+    TRY(faults.at("stored_settings"));
+    return settings;
+  }
   Result<std::string> service_user_of(const std::string&, const Config&) override { return std::string(); }
   Result<std::unique_ptr<NodeApi>> connect(const Instance&) override {
     TRY(faults.at("connect"));
@@ -133,6 +137,7 @@ class ModelMachine final : public Machine, public Systemd {
   const std::string directory = top_.file("var/lib/app");
   Faults faults;
   std::string backup;  ///< its content of `data`
+  backup::Settings settings;
   bool service_runs = true;
   bool node_runs = false;
   bool fails_in_mount = false;

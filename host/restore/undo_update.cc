@@ -1,0 +1,235 @@
+#include "host/restore/undo_update.h"
+
+#include <filesystem>
+
+#include "api/protection.h"
+#include "base/subprocess.h"
+#include "host/compose_project.h"
+#include "host/files.h"
+#include "host/versions.h"
+#include "host/volume_mount.h"
+#include "process/exit_code.h"
+
+namespace sluice::host {
+namespace {
+
+using Pass = InPlaceOptions::Pass;
+
+/// One instance that the command returns.
+struct UndoTarget {
+  LocalNode node;
+  RestoreArguments arguments;
+  BackupSource origin;
+  std::shared_ptr<void> mount{};  ///< of a volume
+};
+
+Result<void> run_pass(const UndoTarget& target, Pass pass, std::function<Result<void>()> before_switch = {}) {
+  RestoreArguments arguments = target.arguments;
+  arguments.pass = pass;
+  arguments.before_switch = std::move(before_switch);
+  TRY(restore(std::move(arguments), target.origin));
+  return {};
+}
+
+/// The bucket may not have the last update yet, so this uploads first.
+Result<backup::History> read_current_history(const UndoTarget& target) {
+  TRY_ASSIGN(const ApiClient primary, primary_client(target.arguments));
+  TRY(connect_node(primary)->save("", std::nullopt));
+  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(target.origin.key_file));
+  TRY_ASSIGN(const auto store, backup::open_store(target.origin.root, kCommandAttempts, keys));
+  return backup::read_history(*store);
+}
+
+Result<void> undo_service_update(const UndoTarget& target, const backup::ApplicationVersion& former) {
+  const auto& [unit, version] = *former.begin();
+  TRY_ASSIGN(const Unit service, real_systemd()->show(unit));
+  if (const auto installed = service_version(service, version);
+      installed.has_value() && installed->id == version.id)
+    return run_pass(target, Pass::all);
+  // The new version would repeat its migration.
+  const auto keep_stopped = [&target]() -> Result<void> {
+    TRY_ASSIGN(const ApiClient primary, primary_client(target.arguments));
+    TRY(expect_ok(primary.post("/v1/application/stop")));
+    return {};
+  };
+  TRY(run_pass(target, Pass::all, keep_stopped));
+  const std::string install = install_command(version), start = "sluice app start " + target.node.name;
+  print_line(install.empty()
+                 ? fmt::format("Now put back {}, and then run: {}", version.label, start)
+                 : fmt::format("Now install the former version, and start it: {} && {}", install, start));
+  return {};
+}
+
+/// Makes sure that Docker has the `former` images, and writes a Compose file that chooses them. Returns the
+/// shell commands that check the project's files, and that start those images.
+Result<std::pair<std::string, std::string>> prepare_images(const Containers& containers,
+                                                           const backup::ApplicationVersion& former,
+                                                           const std::string& directory) {
+  std::map<std::string, std::string> tags;  // by service
+  for (const Container& one : containers) {
+    if (!former.contains(one.component()) || tags.contains(one.service)) continue;
+    const backup::Component& image = former.at(one.component());
+    if (!image.source.empty() && run_tool({"docker", "image", "inspect", image.id}).has_error()) {
+      print_line("pulling " + image.source);
+      TRY(run_tool({"docker", "pull", "--", image.source}));
+    }
+    const Result<std::string> tag = keep_image(one.component(), image);
+    if (tag.has_error())
+      return with_context("cannot get " + image.label + "; load or build it again", tag.error());
+    tags[one.service] = *tag;
+  }
+  const Container& any = *std::ranges::max_element(containers, {}, &Container::created_s);
+  const std::string path =
+      fmt::format("{}/.undo-{}-{}.yml", directory, any.project, system_clock().wall_ms());
+  std::string text = "services:\n", services;
+  for (const auto& [service, tag] : tags) {
+    text += fmt::format("  \"{}\": {{image: \"{}\", pull_policy: never}}\n", service, tag);
+    services += " " + shell_word(service);
+  }
+  TRY(write_text_file(path, text, 0600));
+  std::string compose = fmt::format("cd {} && {} --project-name {}", shell_word(any.labels.at("working_dir")),
+                                    compose_program(), shell_word(any.project));
+  for (const std::string& file : split_list(any.labels.at("environment_file"), ","))
+    compose += " --env-file " + shell_word(file);
+  for (const std::string& file : split_list(any.labels.at("config_files") + "," + path, ","))
+    compose += " --file " + shell_word(file);
+  return std::pair(compose + " config >/dev/null", compose + " up --detach --no-deps" + services);
+}
+
+/// Each restore waits at its point of no return until the following ones have reached theirs, so either all
+/// volumes change or none does.
+Result<void> undo_together(std::span<const UndoTarget> targets, bool& has_begun) {
+  has_begun = targets.empty();
+  if (targets.empty()) return {};
+  TRY(check_no_container(targets.front().node, 1));
+  return run_pass(targets.front(), Pass::all, [&] { return undo_together(targets.subspan(1), has_begun); });
+}
+
+Result<void> undo_project_update(const std::vector<UndoTarget>& targets, const Containers& containers,
+                                 const backup::Update& update) {
+  TRY_ASSIGN(const auto commands,
+             prepare_images(containers, update.from,
+                            parent_directory(net::unix_socket_of(targets.front().node.url))));
+  const auto& [check, start] = commands;
+  // The project may have been started with variables that this shell lacks, or by a program that hides its
+  // files.
+  TRY_ASSIGN(const ProcessOutcome checked,
+             run_process({.argv = {"sh", "-c", check}, .descriptors = {}}, std::chrono::minutes(1)));
+  const bool can_start = checked.exit_code == 0 && checked.message.find("not set") == std::string::npos;
+  for (const UndoTarget& target : targets) TRY(run_pass(target, Pass::download));
+
+  print_line("stopping the containers");
+  const auto control_running = [&containers](const char* action) -> Result<void> {
+    std::vector<std::string> argv{"docker", action};
+    for (const Container& one : containers)
+      if (one.is_running()) argv.push_back(one.id);
+    if (argv.size() > 2) TRY(run_tool(argv));
+    return {};
+  };
+  bool has_begun = false;
+  Result<void> undone = control_running("stop");
+  if (undone.has_value()) undone = undo_together(targets, has_begun);
+  if (undone.has_error() && has_begun)
+    return make_error(
+        undone.error().code,
+        "only a part is restored, so the containers stay stopped; fix the cause, and repeat the command: " +
+            undone.error().message);
+  if (undone.has_error()) {
+    if (const Result<void> started = control_running("start"); started.has_error())
+      print_error(started.error().message);
+    return undone;
+  }
+
+  if (can_start) print_line("starting the former version");
+  const Result<std::string> started =
+      can_start ? run_tool({"sh", "-c", start}) : make_error(Errc::io, checked.message);
+  for (const std::string& name : backup::updated_components(update.from, update.to))
+    print_line(
+        fmt::format("To keep the next `docker compose up` or an updater from repeating the update, give {} "
+                    "its former version in the Compose file: {}{}",
+                    name, update.from.at(name).label,
+                    update.from.at(name).source.empty() ? "" : ", which is " + update.from.at(name).source));
+  if (started.has_value()) return {};
+  return make_error(
+      Errc::io, fmt::format("the data is back, but the former version has not started: {}. Start it with: {}",
+                            started.error().message, start));
+}
+
+}  // namespace
+
+Result<UpdatePlan> plan_update_undo(const std::string& chosen,
+                                    const std::map<std::string, backup::History>& histories,
+                                    std::set<std::string> other_data, bool force) {
+  if (histories.at(chosen).updates.empty())
+    return make_error(Errc::not_found, "Sluice has seen no update of " + chosen +
+                                           "; it notices those of a systemd service, and of a Compose "
+                                           "project with a volume. Use `sluice undo TIME` instead");
+  UpdatePlan plan{histories.at(chosen).updates.back(), {}};
+  for (const auto& [name, history] : histories) {
+    const bool has_update = !history.updates.empty() &&
+                            backup::updated_components(history.updates.back().from, plan.update.from).empty();
+    const backup::RestorePoint* const point = has_update ? history.find(history.updates.back()) : nullptr;
+    if (point != nullptr) plan.times_ms[name] = point->time_ms;
+    if (point == nullptr) other_data.insert("the volume " + name + ", which has no point before that update");
+  }
+  if (plan.times_ms.contains(chosen) && (other_data.empty() || force)) return plan;
+  return make_error(Errc::invalid_argument,
+                    fmt::format("the project has data that Sluice cannot return: {}. If the former version "
+                                "can use that as it is, add --force",
+                                fmt::join(other_data, "; ")));
+}
+
+Result<void> undo_update(const RestoreArguments& a) {
+  TRY_ASSIGN(const auto chosen, find_local_node(a.url, a.instance));
+  if (!chosen)
+    return make_error(Errc::not_found, "no instance runs on this machine; run the command as root");
+  TRY_ASSIGN(const Containers containers,
+             chosen->is_volume ? list_project_containers(chosen->name) : Containers());
+  const auto is_other_project = [&containers](const Container& one) {
+    return one.project != containers.front().project;
+  };
+  if (chosen->is_volume && (containers.empty() || std::ranges::any_of(containers, is_other_project)))
+    return make_error(Errc::not_found,
+                      "the volume must belong to the containers of one Compose project; after `docker "
+                      "compose down`, run `docker compose create` first");
+  std::set<std::string> names{chosen->name}, other_data;
+  for (const Container& one : containers) {
+    names.insert(one.volumes.begin(), one.volumes.end());
+    for (const std::string& data : one.other_data)
+      if (std::error_code ignored; !std::filesystem::is_other(data, ignored))
+        other_data.insert(data);  // such as Docker's socket
+  }
+  std::vector<UndoTarget> targets;
+  for (const std::string& name : names) {
+    RestoreArguments arguments = a;
+    if (name != chosen->name || names.size() > 1) arguments.instance = name;
+    arguments.point.clear();
+    TRY_ASSIGN(const auto node, name == chosen->name ? chosen : find_local_node("", name));
+    TRY_ASSIGN(BackupSource origin, find_backup_source(arguments, "", ""));
+    targets.push_back({*node, std::move(arguments), std::move(origin)});
+  }
+  std::map<std::string, backup::History> histories;
+  for (UndoTarget& target : targets) {
+    TRY_ASSIGN(target.mount, chosen->is_volume ? hold_volume(target.node) : nullptr);
+    TRY_ASSIGN(histories[target.node.name], read_current_history(target));
+  }
+
+  TRY_ASSIGN(const UpdatePlan plan, plan_update_undo(chosen->name, histories, other_data, a.force));
+  std::erase_if(targets,
+                [&plan](const UndoTarget& target) { return !plan.times_ms.contains(target.node.name); });
+  const std::int64_t time_ms = plan.times_ms.at(chosen->name);
+  print_line("The last update was of " + backup::describe_update(plan.update.from, plan.update.to) + ".");
+  print_line(fmt::format("Undoing it discards all work since {}, which is {} ago.", format_utc(time_ms),
+                         rough_duration(system_clock().wall_ms() - time_ms)));
+  for (UndoTarget& target : targets) {
+    target.arguments.timestamp = format_utc(plan.times_ms.at(target.node.name));
+    TRY(run_pass(target, a.is_dry_run ? Pass::all : Pass::count));
+  }
+  if (a.is_dry_run) return {};
+  if (!a.is_confirmed && ask_user("Undo the update?") != true)
+    return make_error(Errc::cancelled, "nothing was changed; add --yes to undo the update");
+  return chosen->is_volume ? undo_project_update(targets, containers, plan.update)
+                           : undo_service_update(targets.front(), plan.update.from);
+}
+
+}  // namespace sluice::host
