@@ -20,7 +20,11 @@ foreach(case TwoApplications PackagedServices Refusals RelatedUnits Compose Inte
   sluice_command_test(deploy.protect.${case} FULL CPU_BOUND TIMEOUT 1800 ENV ${env} COMMAND ${run} -m unittest protect_test.${case})
   set_tests_properties(deploy.protect.${case} PROPERTIES FIXTURES_REQUIRED images)
 endforeach()
-foreach(case Protect Unprotect Undo RestoreInPlace AddPoint Reboot ReplaceTheMachine GrowIntoACluster
+foreach(case Project Package Settings)
+  sluice_command_test(deploy.updates.${case} FULL CPU_BOUND TIMEOUT 900 ENV ${env} COMMAND ${run} -m unittest updates_test.${case})
+  set_tests_properties(deploy.updates.${case} PROPERTIES FIXTURES_REQUIRED images)
+endforeach()
+foreach(case Protect Unprotect Undo UndoAnUpdate RestoreInPlace AddPoint Reboot ReplaceTheMachine GrowIntoACluster
              StartAVolume StopAVolume CloneAVolume UndoAVolume RemoveAVolume MoveAVolume AlertsOfAServer AlertsOfVolumes)
   sluice_command_test(deploy.adversities.${case} FULL TIMEOUT 2400 ENV ${env} COMMAND ${run} -m unittest adversities_test.${case})
   set_tests_properties(deploy.adversities.${case} PROPERTIES FIXTURES_REQUIRED images)

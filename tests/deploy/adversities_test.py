@@ -265,6 +265,21 @@ class Undo(Table):
         return self.state() == self.wanted
 
 
+class UndoAnUpdate(Undo):
+    """The former program is back already, so the command starts it."""
+
+    def prepare(self):
+        self.sh(self.protect_command())
+        self.wanted = self.state()
+        with self.faulty_bucket("is down", 0):
+            self.sh("cp -p /usr/bin/notes /root/former; sed -i '$a # version 2' /usr/bin/notes; systemctl restart notes")
+            self.write()
+        self.sh("mv /root/former /usr/bin/notes")
+
+    def command(self):
+        return "sluice undo update --yes"
+
+
 class RestoreInPlace(Undo):
     def command(self):
         return "sluice restore --in-place --all --point good"

@@ -199,7 +199,7 @@ class OneMachine(VolumesCase):
         point, undo, rehearsal = ("cd gitea\n" + block for block in code_blocks(PAGE, "Undo a mistake"))
         self.sh(point)
         writer.request("repos/alice/notes/issues", {"title": "mistake"})
-        self.assertIn("stop it first", self.refused("sluice undo before-upgrade"))
+        self.assertIn("stop it first", self.refused("sluice undo before-import"))
         self.sh(undo)
         wait_until(writer.answers, 120, self.logs)
         self.assertEqual([issue["title"] for issue in json.loads(writer.request("repos/alice/notes/issues"))], ["second", "first"])
