@@ -4,11 +4,13 @@
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 #include <algorithm>
 #include <array>
 #include <atomic>
 #include <cctype>
+#include <cstdlib>
 #include <set>
 #include <utility>
 
@@ -33,6 +35,21 @@ constexpr std::size_t kLargeRequestBytes = 1u << 20;
 using Easy = Owned<CURL, curl_easy_cleanup>;
 using Multi = Owned<CURLM, curl_multi_cleanup>;  ///< one call at a time; keeps its connections for the next
 using Headers = Owned<curl_slist, curl_slist_free_all>;
+
+/// The file with the system's certificate authorities, or nullptr. libcurl knows only the path of the
+/// distribution that has built it, and ignores SSL_CERT_FILE.
+const char* system_authorities() {
+  if (const char* const chosen = std::getenv("SSL_CERT_FILE"); chosen != nullptr && *chosen != 0)
+    return chosen;
+  for (const char* const path : {"/etc/ssl/certs/ca-certificates.crt",  // Debian, Ubuntu, Alpine, Arch
+                                 "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",  // RHEL, Fedora
+                                 "/etc/pki/tls/certs/ca-bundle.crt",                   // their older name
+                                 "/etc/ssl/ca-bundle.pem",                             // SUSE
+                                 "/etc/ssl/cert.pem"}) {
+    if (::access(path, R_OK) == 0) return path;
+  }
+  return nullptr;
+}
 
 /// One request in progress and the response so far.
 struct Transfer {
@@ -366,7 +383,11 @@ class CurlClient final : public HttpClient {
     set(CURLOPT_TCP_KEEPIDLE, 5L);
     set(CURLOPT_TCP_KEEPINTVL, 5L);
     set(CURLOPT_CA_CACHE_TIMEOUT, 60L);
-    if (!options_.ca_file.empty()) set(CURLOPT_CAINFO, options_.ca_file.c_str());
+    if (!options_.ca_file.empty()) {
+      set(CURLOPT_CAINFO, options_.ca_file.c_str());
+    } else if (const char* const authorities = system_authorities()) {
+      set(CURLOPT_CAINFO, authorities);
+    }
     if (!options_.cert_file.empty()) set(CURLOPT_SSLCERT, options_.cert_file.c_str());
     if (!options_.key_file.empty()) set(CURLOPT_SSLKEY, options_.key_file.c_str());
     if (options_.tls) set_tls(options_.tls->pem(), easy);
