@@ -11,10 +11,24 @@
 #include <map>
 
 #include "base/bytes.h"
+#include "base/subprocess.h"
 #include "config/config.h"
 
 namespace sluice {
 namespace {
+
+/// The fields of an entry in the database "passwd" or "group", at least four, or none. The package's C
+/// library cannot load the NSS modules of a newer distribution, such as SSSD's, but the system's getent can.
+std::vector<std::string> ask_getent(const std::string& database, const std::string& key) {
+  SpawnOptions options;
+  options.argv = {"sh", "-c", R"(exec getent -- "$0" "$1" >&2)", database, key};
+  const auto outcome = run_process(std::move(options), std::chrono::seconds(30));
+  if (outcome.has_error() || outcome->exit_code != 0) return {};
+  std::vector<std::string> fields;
+  boost::split(fields, outcome->message, boost::is_any_of(":"));
+  if (fields.size() < 4) fields.clear();
+  return fields;
+}
 
 bool is_name_start(char c) {
   return std::isalpha(static_cast<unsigned char>(c)) != 0 || c == '_';
@@ -165,8 +179,15 @@ std::optional<Owner> find_owner(const std::string& text) {
   if (const passwd* const found = uid ? ::getpwuid(*uid) : ::getpwnam(user.c_str())) {
     user = std::to_string(found->pw_uid);
     if (colon == std::string::npos) group = std::to_string(found->pw_gid);
+  } else if (const auto fields = ask_getent("passwd", user); !fields.empty()) {
+    user = fields[2];
+    if (colon == std::string::npos) group = fields[3];
   }
-  if (const struct group* const found = ::getgrnam(group.c_str())) group = std::to_string(found->gr_gid);
+  if (const struct group* const found = ::getgrnam(group.c_str())) {
+    group = std::to_string(found->gr_gid);
+  } else if (!group.empty() && !parse_integer<gid_t>(group)) {
+    if (const auto fields = ask_getent("group", group); !fields.empty()) group = fields[2];
+  }
   return parse_owner(user + ":" + group);
 }
 
