@@ -9,6 +9,7 @@ option(CMAKE_UNITY_BUILD "Compile several source files at once (see Library.cmak
 set(CMAKE_UNITY_BUILD_BATCH_SIZE 0)
 
 option(SLUICE_BUILD_TESTS "Build the tests" OFF)
+option(SLUICE_BUNDLE_LIBRARIES "Put the libraries into the packages; a distribution turns this off to use its own" ON)
 option(SLUICE_CSI "Build the Kubernetes CSI plugin, which needs gRPC" OFF)
 option(SLUICE_FUZZ "Build the libFuzzer targets (clang only)" OFF)
 option(SLUICE_WERROR "Treat warnings as errors; deploy/setup turns this on for the tests in CI" OFF)

@@ -1,4 +1,5 @@
-# Install rules and the Debian package. After a build, `cpack --preset release` writes build/release/package/sluice_*.deb.
+# Install rules and the packages. After a build, `cpack --preset release` writes the .deb, the .rpm and the archive to build/release/package.
+# Only those have their own libraries. `cmake --install` installs a program that uses the system's.
 # The manual page and the completion are generated at install time, so an ordinary build does no extra work.
 install(TARGETS sluice DESTINATION bin)
 install(FILES deploy/sluice.yml deploy/examples/guestbook.py deploy/monitoring/alerts.yml deploy/monitoring/dashboard.json
@@ -19,10 +20,20 @@ install(FILES "${CMAKE_BINARY_DIR}/help/sluice.1.gz" DESTINATION share/man/man1)
 install(FILES "${CMAKE_BINARY_DIR}/help/sluice.bash" DESTINATION share/bash-completion/completions RENAME sluice)
 # These files name or have absolute paths, so `cmake --install` omits them.
 install(FILES deploy/systemd/sluice.service deploy/systemd/sluice@.service deploy/systemd/sluice-volumes.service
-        DESTINATION /lib/systemd/system COMPONENT system EXCLUDE_FROM_ALL)
+        DESTINATION lib/systemd/system COMPONENT system EXCLUDE_FROM_ALL)
 install(FILES deploy/sluice.yml DESTINATION /etc/sluice COMPONENT system EXCLUDE_FROM_ALL)
 
 set(CPACK_GENERATOR DEB)
+find_program(SLUICE_RPMBUILD rpmbuild)
+if(SLUICE_RPMBUILD AND SLUICE_BUNDLE_LIBRARIES)
+  list(APPEND CPACK_GENERATOR RPM)
+endif()
+set(CPACK_PROJECT_CONFIG_FILE "${CMAKE_CURRENT_LIST_DIR}/PackageFormat.cmake")
+set(CPACK_SLUICE_BUNDLE_LIBRARIES ${SLUICE_BUNDLE_LIBRARIES})
+set(CPACK_SLUICE_SYSROOT "${CMAKE_SYSROOT}")
+string(REPLACE x86_64 amd64 architecture "${CMAKE_SYSTEM_PROCESSOR}")
+string(REPLACE aarch64 arm64 architecture "${architecture}")
+set(CPACK_SLUICE_FILE_NAME "sluice-${PROJECT_VERSION}-linux-${architecture}")
 set(CPACK_DEB_COMPONENT_INSTALL ON)
 set(CPACK_COMPONENTS_GROUPING ALL_COMPONENTS_IN_ONE)
 set(CPACK_PACKAGE_DIRECTORY "${CMAKE_BINARY_DIR}/package")
@@ -41,6 +52,25 @@ set(CPACK_DEBIAN_PACKAGE_CONTROL_STRICT_PERMISSION ON)
 foreach(name conffiles postinst prerm postrm)
   list(APPEND CPACK_DEBIAN_PACKAGE_CONTROL_EXTRA "${CMAKE_SOURCE_DIR}/deploy/package/${name}")
 endforeach()
+
+set(CPACK_RPM_COMPONENT_INSTALL ON)
+set(CPACK_RPM_FILE_NAME "${CPACK_SLUICE_FILE_NAME}.rpm")
+set(CPACK_RPM_PACKAGE_ARCHITECTURE "${CMAKE_SYSTEM_PROCESSOR}")
+set(CPACK_RPM_PACKAGE_DESCRIPTION "${CPACK_DEBIAN_PACKAGE_DESCRIPTION}")
+set(CPACK_RPM_PACKAGE_LICENSE Apache-2.0)
+set(CPACK_RPM_PACKAGE_RELOCATABLE OFF)
+set(CPACK_PACKAGE_RELOCATABLE OFF)
+set(CPACK_PACKAGE_VENDOR "${CPACK_PACKAGE_CONTACT}")
+set(CPACK_RPM_POST_INSTALL_SCRIPT_FILE "${CMAKE_SOURCE_DIR}/deploy/package/postinst")
+set(CPACK_RPM_PRE_UNINSTALL_SCRIPT_FILE "${CMAKE_SOURCE_DIR}/deploy/package/prerm")
+set(CPACK_RPM_POST_UNINSTALL_SCRIPT_FILE "${CMAKE_SOURCE_DIR}/deploy/package/postrm")
+set(CPACK_RPM_USER_FILELIST "%config(noreplace) /etc/sluice/sluice.yml")
+set(CPACK_RPM_EXCLUDE_FROM_AUTO_FILELIST_ADDITION /opt /usr/lib/systemd /usr/lib/systemd/system /usr/share/man /usr/share/man/man1
+  /usr/share/bash-completion /usr/share/bash-completion/completions)
+# rpmbuild must not strip the patched binary, nor link to the libraries under their build IDs, which other packages may have too.
+set(CPACK_RPM_SPEC_INSTALL_POST /bin/true)
+set(CPACK_RPM_SPEC_MORE_DEFINE "%define _build_id_links none")
+
 if(SLUICE_CSI)
   # The plugin is a second package, so that only its image depends on gRPC. Each group of components is one package.
   install(TARGETS sluice-csi DESTINATION bin COMPONENT csi)
@@ -50,6 +80,7 @@ if(SLUICE_CSI)
   set(CPACK_COMPONENT_SYSTEM_GROUP node)
   set(CPACK_DEBIAN_NODE_PACKAGE_NAME sluice)
   set(CPACK_DEBIAN_NODE_DESCRIPTION "${CPACK_DEBIAN_PACKAGE_DESCRIPTION}")
+  set(CPACK_DEBIAN_CSI_PACKAGE_SHLIBDEPS ON)
   set(CPACK_DEBIAN_CSI_DESCRIPTION "This CSI node plugin mounts Sluice for unprivileged Kubernetes pods.")
   foreach(field CONTROL_EXTRA RECOMMENDS SUGGESTS)
     set(CPACK_DEBIAN_NODE_PACKAGE_${field} "${CPACK_DEBIAN_PACKAGE_${field}}")

@@ -28,7 +28,7 @@ jobs:
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
       - run: deploy/setup --release
       - run: tests/run
-      - run: deploy/release packages images portable charts sbom checksums
+      - run: deploy/release packages images charts sbom checksums
       - uses: actions/upload-artifact@v4
         with: {name: release, path: build/dist, if-no-files-found: error}
       - name: Push the images and charts

@@ -11,10 +11,12 @@ RUN sh deploy/setup --csi --no-packages && cpack --preset release
 FROM scratch AS package
 COPY --from=build /src/build/release/package/*.deb /
 
+# With the binary in it, /opt/sluice can be copied into any other image.
 FROM debian:12-slim AS installed
 COPY --from=package sluice_*.deb /tmp/
 RUN apt-get update \
   && apt-get install -y --no-install-recommends /tmp/sluice_*.deb ca-certificates fuse3 sqlite3 \
+  && mkdir /opt/sluice/bin && ln /usr/bin/sluice /opt/sluice/bin \
   && rm -rf /var/lib/apt/lists/* /tmp/sluice_*.deb
 
 # `--target csi` builds the image of the CSI plugin; see docs/guides/kubernetes.md.
@@ -26,12 +28,6 @@ RUN apt-get update \
   && rm -rf /var/lib/apt/lists/* /tmp/sluice-csi_*.deb
 ENTRYPOINT ["sluice-csi"]
 
-FROM installed AS portable
-RUN apt-get update && apt-get install -y --no-install-recommends patchelf
-COPY deploy/docker/make_portable /
-RUN sh /make_portable
-
 FROM installed
-COPY --from=portable /opt/sluice /opt/sluice
 RUN mkdir -p /srv/databases /var/lib/sluice
 ENTRYPOINT ["sluice", "mount", "--data", "/var/lib/sluice", "/srv/databases"]

@@ -37,6 +37,15 @@ class Package(unittest.TestCase):
     def test_binary_is_stripped(self):
         self.assertNotRegex(run(f"readelf --sections --wide {FILES}/usr/bin/sluice"), r"\.symtab|\.debug_")
 
+    def test_depends_on_no_package(self):
+        self.assertEqual(run(f"dpkg-deb --field {package()} Depends Pre-Depends"), "")
+
+    def test_each_bundled_library_has_a_version_and_a_licence(self):
+        versions = dict(line.split() for line in run(f"dpkg-query --admindir {FILES}/opt/sluice/var/lib/dpkg --show "
+                                                     "--showformat '${Package} ${Version}\\n'").splitlines())
+        self.assertLessEqual({"libc6", "libcurl4", "libssl3", "libnss-systemd"}, set(versions))
+        self.assertEqual({path.name for path in (FILES / "opt/sluice/licenses").iterdir()}, {*versions, "common-licenses"})
+
     def test_copyright_has_the_notices_of_compiled_in_libraries(self):
         text = (FILES / "usr/share/doc/sluice/copyright").read_text()
         for name in "Apache License", "CLI11", "xxHash":

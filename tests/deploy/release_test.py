@@ -87,12 +87,14 @@ class Release(unittest.TestCase):
         self.assertEqual(set(os.listdir(OUTPUT)), names | {"SHA256SUMS"})
         self.assertEqual(set(run("sha256sum --check SHA256SUMS", cwd=OUTPUT).splitlines()), {f"{name}: OK" for name in names})
 
-    def test_packages_depend_on_the_same_libraries(self):
-        for name in NAMES:
-            amd64, arm64 = (re.sub(r" \(.*?\)", "", run(f"dpkg-deb --field {OUTPUT}/{name}_{VERSION}_{architecture}.deb Depends"))
-                            for architecture in DEBIAN)
-            self.assertIn("libc6", amd64)
-            self.assertEqual(arm64, amd64)
+    def test_plugin_depends_on_the_same_libraries_on_both_architectures(self):
+        amd64, arm64 = (re.sub(r" \(.*?\)", "", run(f"dpkg-deb --field {OUTPUT}/sluice-csi_{VERSION}_{architecture}.deb Depends"))
+                        for architecture in DEBIAN)
+        self.assertIn("libc6", amd64)
+        self.assertEqual(arm64, amd64)
+
+    def test_rpm_packages_name_their_architectures(self):
+        self.assertEqual(run("rpm --query --queryformat '%{ARCH} ' --package *-amd64.rpm *-arm64.rpm", cwd=OUTPUT), "x86_64 aarch64")
 
     def test_pushed_images_run_on_both_architectures(self):
         for name, architecture in itertools.product(NAMES, DEBIAN):
