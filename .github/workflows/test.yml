@@ -39,7 +39,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [gate, slow, faults, seeds, compat, lint, site, asan, tsan, fuzz, debian13, models, arm64, deploy]
+        part: [gate, slow, faults, seeds, compat, lint, site, asan, tsan, fuzz, debian13, models, arm64, deploy, kernel]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:

@@ -12,6 +12,10 @@ foreach(suite package image compose systemd kamal readme kubernetes kubernetes_v
   sluice_command_test(deploy.${suite} FULL CPU_BOUND TIMEOUT 900 ENV ${env} COMMAND ${run} -m unittest ${suite}_test)
   set_tests_properties(deploy.${suite} PROPERTIES FIXTURES_REQUIRED images)
 endforeach()
+foreach(case Debian12 Debian13 Archive Rpm FormerLayout)
+  sluice_command_test(deploy.distributions.${case} FULL CPU_BOUND TIMEOUT 900 ENV ${env} COMMAND ${run} -m unittest distributions_test.${case})
+  set_tests_properties(deploy.distributions.${case} PROPERTIES FIXTURES_REQUIRED images)
+endforeach()
 foreach(setup OneServer OneServerWithoutDisk Failover GrowingServer EveryNode)
   sluice_command_test(deploy.setups.${setup} FULL CPU_BOUND TIMEOUT 900 ENV ${env} COMMAND ${run} -m unittest setups_test.${setup})
   set_tests_properties(deploy.setups.${setup} PROPERTIES FIXTURES_REQUIRED images)
@@ -40,3 +44,10 @@ set_tests_properties(deploy.kubernetes deploy.kubernetes_volumes PROPERTIES RUN_
 foreach(suite csi chart)
   sluice_command_test(deploy.${suite} FULL CPU_BOUND ENV ${env} COMMAND ${run} -m unittest ${suite}_test)
 endforeach()
+
+# Debian 12's own kernel, in an emulator.
+set(SLUICE_PART kernel)
+foreach(case Service ClusterCases)
+  sluice_command_test(kernel.${case} FULL SERIAL TIMEOUT 5400 ENV ${env} COMMAND ${run} -m unittest kernel_test.${case})
+endforeach()
+set_tests_properties(kernel.Service PROPERTIES FIXTURES_REQUIRED package)

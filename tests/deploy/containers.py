@@ -61,5 +61,10 @@ def copy_repository():
     return top
 
 
+def bundle(extension):
+    """Returns the .rpm or the .tar.gz."""
+    return max(BUILD.glob(f"package/sluice-*-linux-*.{extension}"), key=os.path.getmtime)
+
+
 def package(name="sluice"):
     return max(BUILD.glob(f"package/{name}_*.deb"), key=os.path.getmtime)

@@ -15,8 +15,8 @@ exec unshare --cgroup --mount --pid --mount-proc --kill-child sh -ec '
   umount --recursive /sys/fs/cgroup
   mount -t cgroup2 none /sys/fs/cgroup
   mount -t tmpfs tmpfs /run
-  export LD_LIBRARY_PATH=$(echo {root}/usr/lib/*-linux-gnu*/systemd)
-  exec {root}/usr/bin/systemd-nspawn --directory {root} --machine node --boot --register=no --keep-unit --private-network \
+  export LD_LIBRARY_PATH=$(echo {tools}/usr/lib/*-linux-gnu*/systemd)
+  exec {tools}/usr/bin/systemd-nspawn --directory {root} --machine node --boot --register=no --keep-unit --private-network \
     --console=pipe --link-journal=no --bind /dev/fuse --bind {directory}/data:/var/lib/sluice \
     --bind {directory}/disk:/srv/disk --bind {directory}/docker:/var/lib/docker --bind-ro {programs}/gitea \
     --capability=all --system-call-filter="add_key keyctl bpf" \
@@ -29,19 +29,25 @@ def children(pid):
 
 
 class SystemdMachine:
-    """The package is in /root. The data directory is outside the overlay file system, for FUSE passthrough. So is /srv/disk."""
+    """The package is in /root. The data directory is outside the overlay file system, for FUSE passthrough. So is /srv/disk.
 
-    def __init__(self):
+    `system` is a name from tests/deploy/prepare_systems. The default is a Debian 12 that can install packages from the mirror.
+    """
+
+    def __init__(self, system=None):
         self.directory = Path(tempfile.mkdtemp(dir=SCRATCH))
         self.group = self.process = self.init = self.prefix = None
-        self.root = run("podman mount $(podman create systemd true)")
+        self.root = self.tools = run("podman mount $(podman create systemd true)")
+        if system:
+            self.root = self.directory / "root"
+            run(f"cp -a {PROGRAMS}/systems/{system} {self.root}")
         run("mkdir -m 755 data disk docker cgroups; mount -t cgroup2 none cgroups", cwd=self.directory)
 
     def boot(self, states=("running", "degraded")):
         own_group = Path("/proc/self/cgroup").read_text().split("0::/")[1].strip()
         self.group = tempfile.mkdtemp(prefix="sluice-", dir=self.directory / "cgroups" / own_group)
         os.chmod(self.group, 0o755)
-        script = BOOT.format(group=self.group, root=self.root, programs=PROGRAMS, directory=self.directory, mirror=MIRROR, package=package())
+        script = BOOT.format(group=self.group, root=self.root, tools=self.tools, programs=PROGRAMS, directory=self.directory, mirror=MIRROR, package=package())
         log = self.directory / "console"
         with open(log, "wb") as console:
             self.process = subprocess.Popen(["sh", "-ec", script], stdin=subprocess.DEVNULL, stdout=console, stderr=console)
@@ -50,7 +56,7 @@ class SystemdMachine:
             for init in (pid for nspawn in children(self.process.pid) for pid in children(nspawn)):
                 self.init = init
                 self.prefix = ["nsenter", "--all", "--target", init, "env", "--ignore-environment", "--chdir=/root",
-                               "PATH=/usr/sbin:/usr/bin", "DEBIAN_FRONTEND=noninteractive"]
+                               "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND=noninteractive"]
                 if attempt("systemctl is-system-running", prefix=self.prefix)[1] in states:
                     return True
             return False

@@ -30,7 +30,8 @@ class Part:
 
 SHARED = ("deploy/setup", "cmake/Testing.cmake", "tests/CMakeLists.txt", "tests/support/")
 NODE_TESTS = (CODE, *SHARED, "tests/unit/", "tests/integration/", "tests/golden/", "deploy/sluice.yml", "deploy/examples/fly/")
-PACKAGING = (*SHARED, "CMakeLists.txt", "cmake/Packaging.cmake", "deploy/docker/", "deploy/package/", "deploy/helm/", "tests/deploy/")
+PACKAGING = (*SHARED, "CMakeLists.txt", "cmake/Packaging.cmake", "cmake/PackageBundle.cmake", "cmake/PackageFormat.cmake",
+             "deploy/docker/", "deploy/package/", "deploy/helm/", "tests/deploy/")
 # The code of `sluice protect` and of the volumes, which only the part `deploy` tests with the real systemd and container engines.
 HOST_CODE = ("cli/", "config/", "host/", "process/", "server/application/", "server/doctor/", "volumes/")
 
@@ -87,5 +88,8 @@ PARTS = (
     Part("deploy", (*PACKAGING, "deploy/", ".dockerignore", "csi/", "README.md", "docs/recipes/", *HOST_CODE,
                     *(f"docs/guides/{guide}.md" for guide in ("docker", "ephemeral", "every-node", "failover", "kubernetes", "litefs",
                                                               "command", "kubernetes-volumes", "one-server", "systemd"))),
-         (INSTALL_AND_BUILD, f"$ROOT tests/deploy/prepare {PROGRAMS}"), "build/release", "deploy", ignores_code_until_release=True),
+         (INSTALL_AND_BUILD, f"$ROOT tests/deploy/prepare {PROGRAMS}", "$ROOT tests/deploy/prepare_systems 11 12 13"),
+         "build/release", "deploy", ignores_code_until_release=True),
+    Part("kernel", (*NODE_TESTS, *PACKAGING, "deploy/systemd/"),
+         (INSTALL_AND_BUILD, f"$ROOT tests/deploy/prepare {PROGRAMS}", "$ROOT tests/deploy/prepare_systems kernel"), "build/release", "kernel"),
 )
