@@ -14,7 +14,7 @@ foreach(source kernel_mount.cc log.cc mount.cc planted_faults.cc)
   file(READ ${source} text)
   string(REGEX REPLACE "\"\n +\"" "" text "${text}")  # the formatter splits long strings
   string(REGEX MATCHALL "\nWRAP[^\"]+\"[^\"]+" symbols "${text}")
-  list(TRANSFORM symbols REPLACE "[^\"]+\"" "LINKER:--wrap=")
+  list(TRANSFORM symbols REPLACE "[^\"]+\"(.+)" "LINKER:--wrap=\\1,--require-defined=\\1")  # so a changed signature fails the build
   target_link_options(sim PRIVATE ${symbols})
 endforeach()
 

@@ -104,8 +104,9 @@ void add_kernel_mount(const Machine& machine, storage::Store& store, const std::
   kernel_mounts[&machine] = new KernelMount{store, mountpoint, covered};
 }
 
-WRAP(Result<UniqueFd>, mount, (const void*, bool), "_ZNK6sluice4fuse16CoveredDirectory5mountEb");
-Result<UniqueFd> wrapped_mount(const void*, bool) {
+WRAP(Result<UniqueFd>, mount, (const void*, bool, const std::string&),
+     "_ZNK6sluice4fuse16CoveredDirectory5mountEbRKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEE");
+Result<UniqueFd> wrapped_mount(const void*, bool, const std::string&) {
   return UniqueFd(running_mount()->device_fd = ::eventfd(0, 0));
 }
 
