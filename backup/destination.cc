@@ -111,7 +111,7 @@ void Destination::start() {
   for (const std::string& name : initial_databases_) uploads_.request(name, {});
   for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify})
     schedule(chore, Duration::zero());
-  schedule(Chore::heartbeat, milliseconds(policy_.upload_interval_ms));
+  schedule(Chore::heartbeat, milliseconds(std::min<std::int64_t>(policy_.upload_interval_ms, 1000)));
 }
 
 void Destination::cancel() {
@@ -153,6 +153,20 @@ Duration Destination::tree_delay() const {
   return milliseconds(waiters_ != nullptr ? kAwaitedRetryMs : policy_.upload_interval_ms);
 }
 
+// The lag counts only from the start of this term, so it says nothing until the earlier changes are uploaded.
+std::string Destination::doubt() const {
+  const bool has_files = tree_.has_uploaded() || local_.manifest().file_count() == 0;
+  return has_files && uploads_.has_uploaded(initial_databases_)
+             ? heartbeats_.write_doubt()
+             : "the node is still uploading what the backup lacked when it became the primary";
+}
+
+void Destination::await_first_evidence() const {
+  constexpr auto kUsualTime = std::chrono::seconds(3);
+  while (monotonic_now() < started_at_ + kUsualTime && !doubt().empty())
+    std::this_thread::sleep_for(milliseconds(20));
+}
+
 BackupStatus Destination::status() const {
   BackupStatus status = board_.status();
   status.lag_ms = std::chrono::duration_cast<milliseconds>(uploads_.lag()).count();
@@ -160,7 +174,7 @@ BackupStatus Destination::status() const {
       since_ms != 0 && local_.manifest().file_count() != 0)
     status.lag_ms = std::max(status.lag_ms, local_.clock().wall_ms() - since_ms);
   status.is_behind = status.lag_ms > kLongLagMs + 2 * policy_.upload_interval_ms;
-  status.write_doubt = heartbeats_.write_doubt();
+  status.doubt = doubt();
   status.is_verification_overdue = policy_.verify_interval_ms != 0 &&
                                    local_.clock().wall_ms() - std::max(status.verified_ms, started_ms_) >
                                        2 * std::max(policy_.verify_interval_ms, 60 * Policy::kMinute);

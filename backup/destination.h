@@ -94,6 +94,8 @@ class Destination {
   /// Ends all work without waiting for it.
   void cancel();
   BackupStatus status() const;
+  /// In the first seconds of a term, waits until the status has no doubt. A normal start then looks normal.
+  void await_first_evidence() const;
 
  private:
   struct Maintained {
@@ -126,6 +128,8 @@ class Destination {
   std::map<std::string, std::string> find_unreplicated() const;
   std::vector<std::string> names_of(const std::string& name) const;
   std::int64_t oldest_report_ms() const;
+  /// See BackupStatus::doubt.
+  std::string doubt() const;
   Result<void> report_discarded(const std::string& name, const DatabasePoint& point);
   Result<bool> was_recovered(const std::string& name, Checksum checksum) EXCLUDES(recovered_mutex_);
   Result<bool> has_recovered_anything() EXCLUDES(recovered_mutex_);
@@ -201,6 +205,7 @@ class Destination {
   std::atomic<bool> cancelled_{false};
   const RenameIndex renames_{local_};
   const UploadContext context_;
+  const MonotonicTime started_at_ = monotonic_now();
   const std::int64_t started_ms_ = local_.clock().wall_ms();
   const std::vector<std::string> initial_databases_ =
       names_of("");  ///< the databases at the start of the term

@@ -36,8 +36,9 @@ struct BackupStatus {
   /// unless those are shorter than the stored one.
   std::optional<std::size_t> points_beyond_settings{};
   bool is_behind = false;  ///< `lag_ms` is much longer than the upload interval
-  /// Empty if the store has taken a write lately. Otherwise it says why there is no such evidence.
-  std::string write_doubt{};
+  /// Empty if the store has all changes that are older than `lag_ms`, and has taken a write lately. Otherwise
+  /// it says why that is not known.
+  std::string doubt{};
   bool is_verification_overdue = false;  ///< none has succeeded for two of its intervals
 };
 

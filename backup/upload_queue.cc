@@ -159,6 +159,7 @@ void UploadQueue::run(const std::string& name) {
     if (head && head->is_deletion()) entry->is_hurried = false;
     if (done.has_value()) {
       entry->outcome = entry->head = head;
+      entry->has_succeeded = true;
       entry->failures = 0;
       entry->uploading_since.reset();
       entry->not_before = began + std::chrono::milliseconds(1);
@@ -280,6 +281,14 @@ Duration UploadQueue::lag() const {
     oldest = std::min({oldest, entry.waiting_since.value_or(now), entry.uploading_since.value_or(now),
                        entry.uncut_since.value_or(now)});
   return now - oldest;
+}
+
+bool UploadQueue::has_uploaded(const std::vector<std::string>& names) const {
+  MutexLock lock(mutex_);
+  return std::ranges::all_of(names, [this](const std::string& name) NO_THREAD_SAFETY_ANALYSIS {
+    const auto found = entries_.find(name);
+    return found != entries_.end() && found->second.has_succeeded;
+  });
 }
 
 bool UploadQueue::owns_backup() const {

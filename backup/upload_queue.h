@@ -48,6 +48,8 @@ class UploadQueue {
 
   /// The age of the oldest change that is not uploaded.
   Duration lag() const EXCLUDES(mutex_);
+  /// True if an upload of each of these databases has succeeded.
+  bool has_uploaded(const std::vector<std::string>& names) const EXCLUDES(mutex_);
   /// True if every database has been compared with its backup, and none was found to be another node's.
   bool owns_backup() const EXCLUDES(mutex_);
   /// True if the last upload has succeeded, or has failed only for lack of space, which expiry can free.
@@ -73,6 +75,7 @@ class UploadQueue {
     MonotonicTime not_before{};
     bool is_hurried = false;
     bool is_requested = false;
+    bool has_succeeded = false;
     std::optional<MonotonicTime> uncut_since;      ///< a change that no cut has
     std::optional<MonotonicTime> waiting_since;    ///< a change that no upload has begun to read
     std::optional<MonotonicTime> uploading_since;  ///< a change that the running or failed upload has

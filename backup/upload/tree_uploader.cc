@@ -69,6 +69,7 @@ Result<TreeOrigin> TreeUploader::upload(const UploadRequest& request, Adoption a
       recorder_.reached_files(cursor_, uploaded_identity_);
       has_foreign_head_ = head_.points != 0 && head_.origin.cluster != context_.lineage.cluster;
       if (held) continue;  // the present state follows
+      has_uploaded_ = true;
       return head_.origin;
     }
     is_head_loaded_ = false;  // a failed write may have reached the store

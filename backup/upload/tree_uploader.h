@@ -51,6 +51,8 @@ class TreeUploader {
   bool has_foreign_head() const { return has_foreign_head_; }
   /// True if the backup has a later point than the last upload() has found.
   Result<bool> has_been_continued() EXCLUDES(mutex_);
+  /// True once an upload() has succeeded.
+  bool has_uploaded() const { return has_uploaded_; }
   /// The time of the oldest change that is not uploaded, or 0.
   std::int64_t waiting_since_ms() const { return waiting_since_ms_; }
 
@@ -98,6 +100,7 @@ class TreeUploader {
   ObjectStore& remote_;
   PointRecorder& recorder_;
   std::atomic<std::int64_t> waiting_since_ms_{0};
+  std::atomic<bool> has_uploaded_{false};
   std::atomic<std::uint64_t> uploaded_identity_{0};
   std::atomic<storage::Manifest::Cursor> uploaded_end_{0};
   std::atomic<bool> has_foreign_head_{false};

@@ -277,9 +277,9 @@ void add_backup_problems(ProblemList& list, const backup::BackupStatus& backup) 
     list.add(Kind::backup_behind, Severity::warning,
              fmt::format("the backup to {} is {} s behind", backup.url, backup.lag_ms / 1000),
              "check the bandwidth to the store");
-  if (backup.failing.empty() && !backup.write_doubt.empty())
+  if (backup.failing.empty() && !backup.doubt.empty())
     list.add(Kind::backup_unconfirmed, Severity::warning,
-             fmt::format("it is not known that the backup to {} works: {}", backup.url, backup.write_doubt),
+             fmt::format("it is not known that the backup to {} works: {}", backup.url, backup.doubt),
              "the node keeps trying; if this lasts, run `sluice doctor`");
   if (backup.is_verification_overdue)
     list.add(Kind::backup_unverified, Severity::warning,

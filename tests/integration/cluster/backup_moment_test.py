@@ -90,6 +90,7 @@ class Moment(TrustCase, FilesBackupCase):
 
     def test_new_cluster_starts_from_a_time(self):
         node = self.backed_up()
+        self.sync(node)
         before = now()
         self.replace_picture(node, 1)
         moment = now()
