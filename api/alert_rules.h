@@ -31,7 +31,8 @@ class AlertRules {
  private:
   const Duration interval_;
   ProblemKeys reported_;
-  std::optional<MonotonicTime> differs_since_;  ///< the problems from `reported_`
+  /// Since when the problems have differed from `reported_`.
+  std::optional<MonotonicTime> differs_since_;
   Signal last_signal_ = Signal::none;
   MonotonicTime signal_at_{};  ///< when to repeat it
 };

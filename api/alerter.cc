@@ -78,6 +78,12 @@ Result<void> try_heartbeat(const std::string& url) {
   return sent.has_value() ? sent : with_context("--heartbeat-url does not work", sent.error());
 }
 
+Result<void> try_alert_command(const std::string& command) {
+  const std::string text = "Sluice on " + machine_hostname() + " will report problems in this way.\n";
+  const Result<void> told = command.empty() ? Result<void>() : run_alert_command(command, text, {});
+  return told.has_value() ? told : with_context("--alert-command does not work", told.error());
+}
+
 Alerter::Alerter(AlertConfig config, std::string subject, std::string state_file,
                  std::function<Observation()> observe)
     : config_(std::move(config)),
@@ -104,9 +110,11 @@ void Alerter::look() {
   // A node that has reported problems also reports their end.
   const bool reports = seen.is_responsible || !rules_.reported().empty();
   const Signal signal = rules_.decide(reports ? problems : std::vector<Problem>(), monotonic_now());
-  const std::string report = clean_utf8(
-      fmt::format("{}: {}\n{}", subject_, describe_protection(seen.instances), problem_lines(problems))
-          .substr(0, kLongestReport));
+  // A phone shows only the beginning, so that differs between an alarm and its end.
+  const std::string report =
+      clean_utf8(fmt::format("{}, {}: {}\n{}", problems.empty() ? "OK" : "PROBLEM", subject_,
+                             describe_protection(seen.instances), problem_lines(problems))
+                     .substr(0, kLongestReport));
 
   if (signal != Signal::none && seen.is_responsible && !config_.heartbeat_url.empty()) {
     const Result<void> sent =

@@ -17,6 +17,8 @@ net::HttpRequest heartbeat_request(const std::string& url, AlertRules::Signal si
 
 /// Requests `url` once, as a success. Blocks. The error has only its host.
 Result<void> try_heartbeat(const std::string& url);
+/// Runs `command`, unless it is empty, with a test message. Blocks.
+Result<void> try_alert_command(const std::string& command);
 
 /// Looks at the status every ten seconds, on a thread of its own. If the status hangs, the heartbeat ends.
 /// Thread-safe.

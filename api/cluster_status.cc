@@ -16,7 +16,7 @@ namespace sluice {
 BOOST_DESCRIBE_ENUM(Severity, error, warning)
 BOOST_DESCRIBE_ENUM(NodeState, ready, not_ready, connected, unreachable, disconnected, unknown)
 BOOST_DESCRIBE_ENUM(ProblemKind, other, no_status, configuration, volume_service, mount, disk,
-                    disk_nearly_full, database, file, file_use, outside_link, no_data, no_copy,
+                    disk_nearly_full, database, file, file_use, outside_data, no_data, no_copy,
                     backup_failing, backup_behind, backup_unconfirmed, backup_unverified, restore_points_lost,
                     restore_points_diverged, restoring, no_primary, election, replication, writes_fail,
                     application, permissions, discarded_changes, certificate, alerts)

@@ -28,7 +28,7 @@ enum class ProblemKind {
   database,
   file,
   file_use,
-  outside_link,
+  outside_data,
   no_data,
   no_copy,
   backup_failing,

@@ -23,16 +23,20 @@ const char* risk_of(ProblemKind kind) {
   switch (kind) {
     case no_status:
       return "the node gives no status";
+    case volume_service:
+      return "a container cannot get its volume";
     case mount:
       return "the mount does not work";
     case disk:
       return "the node cannot write to its disk";
     case database:
     case file:
-    case outside_link:
+    case outside_data:
       return "some of the data is not being copied";
     case no_data:
       return "the application's data is not in the mount";
+    case permissions:
+      return "the application cannot write its data";
     case no_copy:
       return "there is no backup and no replica";
     case backup_failing:
@@ -40,7 +44,7 @@ const char* risk_of(ProblemKind kind) {
     case backup_behind:
       return "the backup is behind";
     case backup_unconfirmed:
-      return "the backup has not taken a write lately";
+      return "it is not known that the backup is up to date";
     case backup_unverified:
       return "the backup has not been verified lately";
     case no_primary:
@@ -67,7 +71,7 @@ Protection protection_of(const ClusterStatus& status) {
                                          : "")};
   }
   if (status.nodes.empty())
-    return {idle, 0, "Protected: no container uses the volume here, and nothing is left to upload"};
+    return {idle, 0, "Idle: no container uses the volume here, so this machine does not watch its backup"};
   const std::string extent = "has everything up to " + rough_duration(lag_ms) + " ago";
   if (has_backup && newest->url.starts_with("file:"))
     return {backed_up, lag_ms,

@@ -275,11 +275,6 @@ Message set_restart_statuses(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-Message set_heartbeat_url(Config& c, const std::string& v) {
-  c.alerts.heartbeat_url = v;
-  return v.empty() || net::parse_url(v).has_value() ? Message() : "must be an http:// or https:// URL";
-}
-
 Message set_heartbeat_interval(Config& c, const std::string& v) {
   const Message mistake = set_duration<&Config::alerts, &AlertConfig::heartbeat_interval_ms>(c, v);
   const std::int64_t interval_ms = c.alerts.heartbeat_interval_ms;
@@ -397,7 +392,7 @@ const std::vector<ConfigKey>& node_keys() {
        "with run-on primary, the socket of the `sluice run --socket` that runs APP in another container",
        set_text<&Config::runner_socket>},
       {"heartbeat-url", "", "URL", "request this URL while all is well, and report lasting problems to it",
-       set_heartbeat_url},
+       set_text<&Config::alerts, &AlertConfig::heartbeat_url>},  // a mistake must not stop the application
       {"heartbeat-interval", "", "DURATION", "the time between those requests (default 5m)",
        set_heartbeat_interval},
       {"alert-command", "", "COMMAND",

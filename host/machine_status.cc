@@ -84,16 +84,17 @@ std::vector<ClusterStatus> volume_service_status() {
   if (!path_exists(socket)) return {};
   const auto answer =
       expect_ok(ApiClient({.url = "unix:" + socket, .credentials = {}, .answer_timeout_ms = kAnswerLimitMs})
-                    .get("/alerts"));
+                    .get("/problems"));
   ClusterStatus status;
   status.instance = "sluice-volumes";
   if (answer.has_error())
     status.problems.push_back({ProblemKind::volume_service, Severity::error,
                                "the volumes' service does not answer, so no container can get a volume",
                                "run `systemctl restart sluice-volumes`"});
-  for (const std::string& line : split_list(answer.has_value() ? answer->body : "", "\n"))
-    status.problems.push_back(
-        {ProblemKind::alerts, Severity::warning, line, "check /etc/sluice/volumes.yml"});
+  if (answer.has_value()) {
+    const Result<ClusterStatus> own = parse_cluster_status(answer->body);
+    if (own.has_value()) status.problems = own->problems;
+  }
   return status.problems.empty() ? std::vector<ClusterStatus>() : std::vector{status};
 }
 

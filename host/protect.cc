@@ -123,8 +123,10 @@ Result<Config> new_config(Machine& machine, ProtectArguments& a) {
     return refusal("name the directory that has only the application's data, such as /var/lib/gitea");
   TRY_ASSIGN(const Unit node, machine.systemd().show(a.instance().unit()));
   if (!node.is_loaded())
-    return refusal("systemd lacks sluice@.service; install Sluice's package, or copy that file to " +
-                   kUnitDirectory);
+    return refusal(
+        "systemd lacks sluice@.service; install Sluice's package, run `install` from its archive, or copy "
+        "that file to " +
+        kUnitDirectory);
   if (!std::filesystem::is_directory(a.directory) && a.key_file.empty())
     return refusal(a.directory + " is not a directory; to restore a backup there, add --backup-key-file");
   TRY(fit_beside_other_instances(a));
@@ -301,14 +303,14 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
     TRY_ASSIGN(backup::Settings stored, machine.stored_settings(config_for_checks(config, a)));
     TRY_ASSIGN(a.restored_settings,
                choose_settings(std::move(stored), config.settings, a.is_confirmed || a.is_dry_run));
-    if (a.settings.empty()) a.settings = a.restored_settings.roots;
     facts.restores_settings = !a.restored_settings.files.empty();
   }
   TRY_ASSIGN(const ProtectPlan plan, plan_protect(facts));
   // A receiver that has never been called raises no alarm. An interrupted command needs no network.
-  if (a.alerts.contains("heartbeat-url") && !facts.is_configured && facts.stage != Stage::moving &&
-      !a.is_dry_run)
-    TRY(try_heartbeat(config.alerts.heartbeat_url));
+  if (!facts.is_configured && facts.stage != Stage::moving && !a.is_dry_run) {
+    if (a.alerts.contains("heartbeat-url")) TRY(try_heartbeat(config.alerts.heartbeat_url));
+    if (a.alerts.contains("alert-command")) TRY(try_alert_command(config.alerts.command));
+  }
 
   std::string place_aside;
   if (std::ranges::count(plan.steps, Step::set_files_aside) != 0) {

@@ -25,7 +25,8 @@ Result<VolumeCatalog> VolumeCatalog::open(const VolumeHost& host) {
   return catalog;
 }
 
-Result<std::unique_ptr<backup::ObjectStore>> VolumeCatalog::open_with_keys(const std::string& directory) const {
+Result<std::unique_ptr<backup::ObjectStore>> VolumeCatalog::open_with_keys(
+    const std::string& directory) const {
   backup::Location location = shared_.backup.locations.front();
   location.path += (location.path.empty() ? "" : "/") + directory;
   TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(shared_.backup.key_file));

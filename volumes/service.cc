@@ -55,6 +55,8 @@ class VolumeService final : public net::HttpHandler {
   json::object describe(const std::string& name, const ContainerVolume& volume) const;
   void note_versions(const host::Containers& project) const;
   std::string metrics() const;
+  /// The problems that no volume's node can report.
+  ClusterStatus own_status() const;
   Alerter::Observation observe() const;
 
   const VolumeHost host_;
@@ -76,6 +78,22 @@ Result<void> VolumeService::load() {
   return {};
 }
 
+ClusterStatus VolumeService::own_status() const {
+  ClusterStatus status;
+  status.instance = "sluice-volumes";
+  status.problems = alerter_.problems();
+  if (const Result<Config> config = host_.shared_config(); config.has_error())
+    status.problems.push_back({ProblemKind::volume_service, Severity::error,
+                               "no container can get a volume: " + config.error().message,
+                               "correct that file"});
+  for (const auto& [name, volume] : all())
+    if (const std::optional<Error> failure = volume->start_failure())
+      status.problems.push_back({ProblemKind::volume_service, Severity::error,
+                                 "the volume " + name + " could not start: " + failure->message,
+                                 "fix the cause and start its container again, or remove the volume"});
+  return status;
+}
+
 // One heartbeat covers all volumes, also those that this service could not load.
 Alerter::Observation VolumeService::observe() const {
   const Volumes volumes = all();
@@ -86,6 +104,7 @@ Alerter::Observation VolumeService::observe() const {
     if (!entry.name.starts_with('.') && host::path_exists(host_.data_dir_of(entry.name)))
       names.insert(entry.name);
   Alerter::Observation seen;
+  if (ClusterStatus own = own_status(); !own.problems.empty()) seen.instances.push_back(std::move(own));
   for (const std::string& name : names) {
     const bool is_loaded = volumes.contains(name);
     const Result<std::string> text = is_loaded ? volumes.at(name)->get("/v1/cluster")
@@ -104,10 +123,10 @@ Alerter::Observation VolumeService::observe() const {
 
 net::Route VolumeService::route(const net::ServerRequest& request) {
   if (request.path == std::vector<std::string>{"metrics"}) return metrics_route();
-  if (request.path == std::vector<std::string>{"alerts"}) {
+  if (request.path == std::vector<std::string>{"problems"}) {
     net::Route route;
-    route.response.content_type = "text/plain";
-    for (const Problem& problem : alerter_.problems()) route.response.body += problem.message + "\n";
+    route.response.content_type = "application/json";
+    route.response.body = cluster_json(own_status());
     return route;
   }
   const auto handle = [this](const net::ServerRequest& one) {

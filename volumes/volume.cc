@@ -298,6 +298,11 @@ std::size_t ContainerVolume::user_count() const {
   return saved_.users.size() + waiters_;
 }
 
+std::optional<Error> ContainerVolume::start_failure() const {
+  MutexLock lock(mutex_);
+  return state_ == NodeState::absent ? failure_ : std::nullopt;
+}
+
 std::string ContainerVolume::describe() const {
   MutexLock lock(mutex_);
   if (!saved_.users.empty() && state_ == NodeState::ready) return "in use";

@@ -55,6 +55,8 @@ class ContainerVolume {
   std::size_t user_count() const EXCLUDES(mutex_);
   /// One line for `docker volume inspect`.
   std::string describe() const EXCLUDES(mutex_);
+  /// Why the last start has failed, until the next one.
+  std::optional<Error> start_failure() const EXCLUDES(mutex_);
   /// For the node's API. Its requests fail unless a node runs.
   ApiClient client() const EXCLUDES(mutex_);
   /// Sends a request to the node's API, and returns the body. Errc::unavailable if no node answers.

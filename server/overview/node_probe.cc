@@ -8,6 +8,7 @@
 #include <filesystem>
 #include <fstream>
 
+#include "base/mounts.h"
 #include "base/os.h"
 #include "process/systemd.h"
 #include "process/table.h"
@@ -44,23 +45,33 @@ bool is_named_like_database(const std::string& path) {
                              [&path](const char* suffix) { return path.ends_with(suffix); });
 }
 
+/// `path` ends with a slash.
+bool is_system_directory(const std::string& path) {
+  return std::ranges::any_of(
+      std::array{"/etc/", "/usr/", "/run/", "/dev/", "/proc/", "/sys/", "/var/log/", "/var/cache/"},
+      [&path](const char* prefix) { return path.starts_with(prefix); });
+}
+
 }  // namespace
 
 bool can_write_data(const storage::Manifest& manifest, const FileUser& user) {
   std::vector<std::string> writable_databases;
   bool has_database = false;
   bool has_writable_directory = false;
+  bool has_database_of_root = false;  // as after a copy that root has made
   manifest.for_each([&](const std::string& path, const storage::ManifestEntry& entry) {
     const bool is_database = entry.type == storage::EntryType::database;
     has_database |= is_database;
     has_writable_directory |=
         entry.type == storage::EntryType::directory && permits(entry, user, kWrite | kSearch);
     if (is_database && permits(entry, user, kWrite)) writable_databases.push_back(path);
+    has_database_of_root |=
+        is_database && entry.uid == 0 && (entry.mode & S_IWUSR) != 0 && !permits(entry, user, kWrite);
   });
   const auto has_writable_parent = [&](const std::string& path) {
     return permits(manifest.find(std::string(storage::manifest_parent(path))), user, kWrite | kSearch);
   };
-  return permits(manifest.find(""), user, kSearch) &&
+  return !has_database_of_root && permits(manifest.find(""), user, kSearch) &&
          (has_database ? std::ranges::any_of(writable_databases, has_writable_parent)
                        : has_writable_directory);
 }
@@ -92,7 +103,10 @@ void NodeProbe::probe() {
     ++begun_;
   }
   std::vector<Problem> problems;
-  for (const auto& found : {probe_mount(), probe_disk(), probe_access(), probe_links()})
+  std::optional<Problem> outside = probe_links();
+  if (!outside) outside = probe_inner_mounts();
+  // The application may do all its writing out there.
+  for (const auto& found : {probe_mount(), probe_disk(), outside ? outside : probe_access()})
     if (found) problems.push_back(*found);
   MutexLock lock(mutex_);
   problems_ = std::move(problems);
@@ -155,41 +169,55 @@ std::optional<Problem> NodeProbe::probe_access() const {
       ProblemKind::permissions, Severity::error,
       fmt::format("the application runs as user {}, who cannot write the data in {}", user->uid,
                   config_.mountpoint),
-      "correct the owners and modes there; in a cluster, give that user the same number on all nodes"};
+      "correct the owners and modes there; if it should only read one of root's databases, use `chmod a-w`"};
 }
 
-// Many applications link to their settings or logs, so only links to databases count. The names decide,
-// because the node opens no file that a user has chosen (I12). A volume's links lead into its container.
+// Many applications link to their settings, logs or code, so a link counts only if it leads to a database,
+// or to a directory outside the system's own. Names decide what a database is, because the node opens no file
+// that a user has chosen (I12). A volume's links lead into its container.
 std::optional<Problem> NodeProbe::probe_links() const {
   namespace fs = std::filesystem;
-  constexpr std::size_t kMaxLooks = 1000;
-  const std::string top =
-      value_or(canonical_path(config_.mountpoint), config_.mountpoint, "probe_mount() reports it") + "/";
+  constexpr std::size_t kMaxLinks = 1000;
+  const std::string top = canonical_mountpoint() + "/";
   std::map<std::string, std::string> targets;
   store_.manifest().for_each([&](const std::string& path, const storage::ManifestEntry& entry) {
-    if (entry.type != storage::EntryType::symlink || targets.size() == kMaxLooks) return;
+    if (entry.type != storage::EntryType::symlink || targets.size() == kMaxLinks) return;
     const std::string target = (fs::path(top + path).parent_path() / entry.target).lexically_normal();
     const bool may_be_inside =
         (target + "/").starts_with(top) || (config_.volume && entry.target.starts_with('/'));
     if (!may_be_inside && !target.starts_with("/usr/") && !target.starts_with("/dev/"))
       targets[path] = target;
   });
-  std::size_t looks = 0;
   for (const auto& [path, target] : targets) {
     std::error_code error;
-    if (!config_.volume && (fs::weakly_canonical(target, error) / "").string().starts_with(top)) continue;
-    bool has_database = is_named_like_database(path) || is_named_like_database(target);
-    for (fs::directory_iterator entry(config_.volume ? "" : target, error), end;
-         entry != end && ++looks < kMaxLooks; entry.increment(error))
-      has_database |= is_named_like_database(entry->path());
-    if (has_database)
+    const std::string resolved = config_.volume ? "" : (fs::weakly_canonical(target, error) / "").string();
+    if (resolved.starts_with(top)) continue;
+    if (is_named_like_database(path) || is_named_like_database(target) ||
+        (!is_system_directory(resolved) && fs::is_directory(resolved, error)))
       return Problem{
-          ProblemKind::outside_link, Severity::error,
-          fmt::format("{} is a link that leads out of the mount, so the database there is not protected",
-                      path),
+          ProblemKind::outside_data, Severity::error,
+          fmt::format("{} is a link that leads out of the mount, so the data there is not protected", path),
           "stop the application, and move the data into the mount; or add the link to the setting `local`"};
   }
   return std::nullopt;
+}
+
+std::optional<Problem> NodeProbe::probe_inner_mounts() const {
+  const std::string top = canonical_mountpoint() + "/";
+  const dev_t own = mounted_at(canonical_mountpoint()).device;
+  for (const MountEntry& mount : list_mounts())
+    if (mount.path.starts_with(top) && mount.device != own && !mount.is_read_only &&
+        mount.type != kSluiceMountType &&
+        store_.manifest().find(mount.path.substr(top.size())).type == storage::EntryType::directory)
+      return Problem{
+          ProblemKind::outside_data, Severity::error,
+          "another file system is mounted at " + mount.path + ", so the data there is not protected",
+          "move that data into the directory itself; or add the path to the setting `local`"};
+  return std::nullopt;
+}
+
+std::string NodeProbe::canonical_mountpoint() const {
+  return value_or(canonical_path(config_.mountpoint), config_.mountpoint, "probe_mount() reports it");
 }
 
 }  // namespace sluice::server

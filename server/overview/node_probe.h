@@ -14,7 +14,7 @@ struct FileUser {
   std::set<std::uint32_t> groups;
 };
 /// True if `user` can write at least one database and its directory, or if there is none, any directory.
-/// Other databases may be meant only for reading.
+/// Other databases may be meant only for reading, but one that only root can write counts as a mistake.
 bool can_write_data(const storage::Manifest& manifest, const FileUser& user);
 
 /// Tries the mount, the disk and the application's access, because an idle node would notice none of their
@@ -35,6 +35,8 @@ class NodeProbe {
   std::optional<Problem> probe_disk() const;
   std::optional<Problem> probe_access() const;
   std::optional<Problem> probe_links() const;
+  std::optional<Problem> probe_inner_mounts() const;
+  std::string canonical_mountpoint() const;
 
   const Config& config_;
   storage::Store& store_;

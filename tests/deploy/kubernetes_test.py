@@ -289,7 +289,7 @@ class SingleInstance(unittest.TestCase):
                   for note in request(f"{self.writer.url}?perPage=500&page={page}")["items"]}
         self.assertEqual(acknowledged - stored, set())
         self.assertEqual(run("pgrep --count --exact pocketbase"), "1")
-        eventually(lambda: run(f"kubectl exec {self.primary()} -c sluice -- sluice status").startswith("No problems"), "no problem remains", 30)
+        eventually(lambda: "\nNo problems" in run(f"kubectl exec {self.primary()} -c sluice -- sluice status"), "no problem remains", 30)
 
     def hand_off(self):
         run(f"kubectl exec {next(name for name in pods() if name != self.primary())} -c sluice -- sluice promote")

@@ -65,10 +65,10 @@ class OneServerCase(SetupCase):
 class OneServer(OneServerCase):
     def test_page_and_then_a_new_machine(self):
         first, second = self.shell_on("node1"), self.shell_on("node2")
-        self.assertIn("hello\nNo problems", self.follow("command.md", "On one server", first))
+        self.assertRegex(self.follow("command.md", "On one server", first), "hello\nProtected.*\nNo problems")
         self.machines["node1"].run("systemctl stop sluice")
         self.copy("my-server")
-        self.assertIn("hello\nhello\nNo problems", self.follow("command.md", "On one server", second))
+        self.assertRegex(self.follow("command.md", "On one server", second), "hello\nhello\nProtected.*\nNo problems")
 
 
 class OneServerWithoutDisk(OneServerCase):

@@ -15,7 +15,7 @@ from cases import BINARY, OTHER_USER, ROOT, ClusterCase, wait_until
 from heartbeats import SECRET, Heartbeats
 from init_cluster import create_init_cluster, wait_for_members
 from nodes import DIE_WITH_PARENT, detach, fill_disk, free_port, small_disk
-from object_stores import program
+from object_stores import Minio, program, use_credentials
 
 
 class AlertCase(ClusterCase):
@@ -56,14 +56,18 @@ class Evidence(AlertCase):
         self.assertRegex(self.sluice("status", "--check", "--url", node.url)[0], r"\AProtected.*\nNo problems.\n\Z")
 
         os.mkdir(self.root + "/elsewhere")
-        self.database_file("elsewhere/other.db")
-        os.symlink("/etc/hostname", node.path("settings"))
+        os.symlink("/etc", node.path("settings"))
         os.symlink("app.db", node.path("alias.db"))
         for target in "../elsewhere/other.db", self.root + "/elsewhere":
             os.symlink(target, node.path("link"))
-            self.assertIn("At risk", self.await_kinds(node, "outside_link")["summary"])
+            self.assertIn("At risk", self.await_kinds(node, "outside_data")["summary"])
             os.unlink(node.path("link"))
             self.await_kinds(node)
+
+        os.mkdir(node.path("inner"))
+        subprocess.run(["mount", "-t", "tmpfs", "inner", node.path("inner")], check=True, timeout=30)
+        self.await_kinds(node, "outside_data")
+        subprocess.run(["umount", "--lazy", node.path("inner")], check=True, timeout=30)
 
         subprocess.run(["mount", "-t", "tmpfs", "cover", node.mount], check=True, timeout=30)
         self.await_kinds(node, "mount")
@@ -107,6 +111,25 @@ class Evidence(AlertCase):
         self.await_kinds(node, "permissions")
         os.chown(node.path("app.db"), OTHER_USER, OTHER_USER)
         self.await_kinds(node)
+        add_rows(node.path("second.db"))
+        self.assertIn("At risk", self.await_kinds(node, "permissions")["summary"])
+        os.chmod(node.path("second.db"), 0o444)
+        self.await_kinds(node)
+
+    def test_files_from_before_a_restart_are_not_protected_until_they_are_uploaded(self):
+        use_credentials()
+        store = Minio(self.root)
+        self.addCleanup(store.kill)
+        store.start()
+        node = self.node("server", extra=["--backup", store.url("slow") + "&limit-upload=100", *FAST])
+        add_rows(node.path("app.db"))
+        self.await_kinds(node)
+        with open(node.path("video"), "wb") as video:
+            video.write(os.urandom(15 << 20))
+            os.fsync(video.fileno())
+        node.kill()
+        node.start()
+        self.assertIn("still uploading", self.await_kinds(node, "backup_unconfirmed")["problems"][0]["message"])
 
 
 class Receivers(AlertCase):
@@ -122,6 +145,11 @@ class Receivers(AlertCase):
         self.reports.write_text("")
         node.start()
         wait_until(lambda: "No problems" in self.reports.read_text(), 60, node.log_tail)
+
+    def test_mistyped_url_stops_nothing(self):
+        node = self.server("--set", "heartbeat-url=example.com/" + SECRET)
+        add_rows(node.path("app.db"))
+        self.assertNotIn(SECRET, str(self.await_kinds(node, "alerts")))
 
     def test_failing_receiver_is_a_problem_that_shows_no_secret(self):
         node = self.server()
@@ -230,5 +258,7 @@ class Volumes(container_volumes_test.VolumeCase):
         self.assertNotIn(None, heartbeats.signals[first:])
         os.unlink(other + "/app.db")
         heartbeats.await_success()
+        self.assertRaises(container_volumes_test.Refusal, host.attach, "broken", **{"from": "nothing"})
+        heartbeats.await_failure("the volume broken could not start")
         host.kill_nodes()
         heartbeats.await_failure("these containers have lost the volume")

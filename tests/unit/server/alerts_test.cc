@@ -131,6 +131,8 @@ TEST(CanWriteData, NeedsOneDatabaseWithItsDirectory) {
   EXPECT_FALSE(can_write({{"d", own_directory}, {"d/a.db", foreign}}));
   EXPECT_FALSE(can_write({{"d", own_directory}, {"a.db", shared}}));
   EXPECT_TRUE(can_write({{"d", own_directory}, {"d/a.db", foreign}, {"d/b.db", shared}}));
+  EXPECT_FALSE(
+      can_write({{"d", own_directory}, {"d/a.db", {EntryType::database, 0, 0, 0644}}, {"d/b.db", shared}}));
 }
 
 }  // namespace
