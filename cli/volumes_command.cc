@@ -73,6 +73,21 @@ Result<void> write_and_check(const VolumeArguments& a, const std::string& key, c
   return catalog.join();
 }
 
+/// A machine learns that another has taken its volume only when it asks the bucket. False if that does not
+/// answer, because the loss of the bucket may be the reason for choosing another.
+bool has_moved_away(const volumes::VolumeHost& host, const std::string& name) {
+  const auto find_holder = [&]() -> Result<std::string> {
+    TRY_ASSIGN(const volumes::VolumeCatalog catalog, volumes::VolumeCatalog::open(host));
+    TRY_ASSIGN(const unsigned generation, catalog.current_generation(name));
+    return catalog.last_other_holder(name, generation);
+  };
+  const Result<std::string> holder = find_holder();
+  if (holder.has_error())
+    print_error(fmt::format("the former bucket cannot say whether another machine has newer data of {}: {}",
+                            name, holder.error().message));
+  return holder.has_value() && !holder->empty();
+}
+
 /// The volumes with data on this machine. Fails unless all can get a new backup in another bucket.
 Result<std::vector<std::string>> find_volumes_to_move(const volumes::VolumeHost& host) {
   TRY_ASSIGN(const auto entries, empty_if_missing(real_file_system().list(host.directory)));
@@ -81,7 +96,8 @@ Result<std::vector<std::string>> find_volumes_to_move(const volumes::VolumeHost&
     if (name.starts_with('.') || !host::path_exists(host.data_dir_of(name))) continue;
     if (!host::find_volume_uses(host.mountpoint_of(name)).working.empty())
       return make_error(Errc::in_use, "stop the containers of " + name + " before you choose another bucket");
-    if (!host::path_exists(host.data_dir_of(name) + server::VolumeFiles::kLease))
+    if (!host::path_exists(host.data_dir_of(name) + server::VolumeFiles::kLease) ||
+        has_moved_away(host, name))
       return make_error(
           Errc::in_use,
           fmt::format("another machine may have newer data of {}. Before you choose another bucket, remove "
@@ -109,6 +125,7 @@ Result<void> install_volumes(VolumeArguments a) {
       .command = a.alerts.try_emplace("alert-command", former.command).first->second};
   TRY(host::check_heartbeat_is_unshared(alerts.heartbeat_url, a.host.config_file));
   if (alerts.heartbeat_url != former.heartbeat_url) TRY(try_heartbeat(alerts.heartbeat_url));
+  if (alerts.command != former.command) TRY(try_alert_command(alerts.command));
   std::vector<std::string> moving;
   if (before.has_value() &&
       volumes::bucket_of(before->backup.locations.front()) != volumes::bucket_of(location)) {

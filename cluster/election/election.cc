@@ -367,7 +367,8 @@ class ElectionImpl final : public Election {
     const auto& volume = ctx_.options.volume;
     const bool owes_uploads = volume && ctx_.hold == VolumeHold::lease_and_changes;  // I22
     const bool releases = !owes_uploads && (!volume || !volume->keeps_lease || ctx_.is_fenced);
-    const bool demotes_first = was_leader && ctx_.role.disk_health().state == DiskHealth::State::healthy;
+    const bool demotes_first =
+        was_leader && (!releases || ctx_.role.disk_health().state == DiskHealth::State::healthy);
     if (demotes_first) {
       constexpr Duration kHungDemotion = std::chrono::seconds(20);  // its waits for clients total 10 s
       ctx_.keeper.stop_renewing_at(ctx_.after(kHungDemotion));

@@ -3,7 +3,7 @@
 1. An operation keeps its promise, or leaves the data as it was and the application running. If it is killed, a repetition finishes it.
 2. On one server, no trouble with the bucket stops an application whose data is on its disk.
 
-An operation is a subclass of Table, and an adversity is a row of Table.adversities().
+An operation is a subclass of Table, and an adversity is a row of Table.adversities(). SLUICE_TEST_ADVERSITY=REGEX selects rows.
 """
 
 import concurrent.futures
@@ -195,6 +195,8 @@ class Table(protect_test.ProtectCase):
     def test_every_adversity(self):
         for name, self.data, adversity in self.adversities():
             self.was_killed = False
+            if name != "nothing" and not re.search(os.environ.get("SLUICE_TEST_ADVERSITY", ""), name):
+                continue
             with self.subTest(name):
                 began = time.monotonic()
                 self.url = self.store.url(f"run-{next(self.folders)}", self.bucket.port)
