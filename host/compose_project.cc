@@ -33,8 +33,8 @@ Container parse_container(const boost::json::value& json) {
                 field("/Labels/com.docker.compose.service"), field("/State"),
                 parse_integer<std::int64_t>(field("/Created")).value_or(0)};
   const std::string id = boost::erase_first_copy(field("/ImageID"), "sha256:").substr(0, kImageIdDigits);
-  const std::string tag =
-      field("/Image").starts_with("sha256:") ? "the image" : field("/Image");  // another image has taken it
+  // Docker gives an ID instead of the tag once a newer image has taken that tag.
+  const std::string tag = field("/Image").starts_with("sha256:") ? "the image" : field("/Image");
   one.image = {id, fmt::format("{} ({})", tag, id.substr(0, 12)), ""};
   for (const char* name : {"working_dir", "config_files", "environment_file"})
     one.labels[name] = net::json_text(json, std::string("/Labels/com.docker.compose.project.") + name);
@@ -124,7 +124,7 @@ Result<std::string> keep_image(const std::string& component, const backup::Compo
   TRY(run_tool({"docker", "tag", image.id, tag}));
   ignore_error(run_tool({"docker", "rm", "--volumes", holder}),
                "it exists only if the image was kept before");
-  // An image that Compose has built would make it one of the project's containers.
+  // This overrides the project's label, which the holder would inherit from an image that Compose has built.
   TRY(run_tool({"docker", "create", "--name", holder, "--label", "sluice.kept=" + name, "--label",
                 "com.docker.compose.project=sluice-kept", "--network", "none", "--entrypoint",
                 "/never-started", tag}));

@@ -34,7 +34,7 @@ Result<Containers> list_project_containers(const std::string& volume);
 backup::VersionRecord project_version(const Containers& containers, const std::string& volume,
                                       const backup::ApplicationVersion& recorded);
 
-/// Records that for `volume`, whose node is `node`. Keeps new images from being pruned, in the background.
+/// Sends project_version() to the `node` of `volume`. Keeps new images from being pruned, in the background.
 Result<void> note_project_start(const Containers& containers, const std::string& volume,
                                 const ApiClient& node);
 

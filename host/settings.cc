@@ -3,6 +3,7 @@
 #include <filesystem>
 
 #include "base/os.h"
+#include "base/utf8.h"
 #include "host/files.h"
 #include "host/instance.h"
 #include "process/exit_code.h"
@@ -46,21 +47,29 @@ std::vector<std::string> suggest_settings(const Unit& service, const std::string
 
 Result<backup::Settings> choose_settings(backup::Settings stored, const std::vector<std::string>& named,
                                          bool is_confirmed) {
-  backup::Settings chosen{stored.roots, {}};
-  std::vector<std::string> doubtful;
+  // A machine that was hacked may have written the backup, so the operator decides where files may go.
+  for (const std::string& root : stored.roots)
+    if (!is_below_any(root, named))
+      return make_error(Errc::invalid_argument,
+                        fmt::format("the backup has the application's settings too; add --settings {}",
+                                    printable(fmt::format("{}", fmt::join(stored.roots, " --settings ")))));
+  backup::Settings chosen;
+  std::vector<std::string> existing;
   for (const std::string& path : differing_settings(stored)) {
+    if (!is_below_any(path, named)) continue;
     chosen.files[path] = stored.files[path];
-    if (path_exists(path) || !is_below_any(path, named)) doubtful.push_back(path);
+    if (path_exists(path)) existing.push_back(path);
   }
-  if (doubtful.empty() || is_confirmed) return chosen;
+  if (existing.empty() || is_confirmed) return chosen;
   const std::string question =
-      fmt::format("the backup has other settings than this machine: {}", fmt::join(doubtful, ", "));
+      fmt::format("the backup has other settings than this machine: {}", fmt::join(existing, ", "));
   const std::optional<bool> answer = ask_user(question + ". Use those of the backup?");
   if (!answer)
     return make_error(
         Errc::invalid_argument,
         question + ". Add --yes to use those of the backup; the present files are then set aside");
-  for (const std::string& path : *answer ? std::vector<std::string>() : doubtful) chosen.files.erase(path);
+  if (!*answer)
+    for (const std::string& path : existing) chosen.files.erase(path);
   return chosen;
 }
 
@@ -79,14 +88,16 @@ Result<void> show_former_settings(const backup::Settings& former, const std::str
   for (const std::string& path : differing_settings(former)) {
     if (S_ISDIR(former.files.at(path).mode)) continue;
     if (data_dir.empty()) {
-      print_line(path + " was different then; the undo would give you a copy, and not change it");
+      print_line(
+          path +
+          " has changed since then. The undo would leave it alone, and save a copy of the former version.");
       continue;
     }
     TRY_ASSIGN(const std::string directory, canonical_path(data_dir));
     const std::string copy = directory + "/former-settings" + path;
     TRY(write_settings_file(copy, former.files.at(path)));
-    print_line(fmt::format("{} was different then, and has not been changed. To return it, run: cp -p {} {}",
-                           path, shell_word(copy), shell_word(path)));
+    print_line(
+        printable(path + " has changed since then, and stays as it is. Its former version is " + copy));
   }
   return {};
 }

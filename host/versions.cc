@@ -18,7 +18,8 @@ constexpr auto kQueryLimit = std::chrono::seconds(10);
 std::string query_package(const std::string& manager, const std::string& subject) {
   const auto ask = [](const std::vector<std::string>& argv) {
     const std::string answer = value_or(run_tool(argv, kQueryLimit), "", "it is then in no package");
-    return answer.substr(0, answer.find('\n'));
+    const std::vector<std::string> lines = split_list(answer, "\n");
+    return lines.empty() ? "" : lines.back();  // during an upgrade, rpm lists the former version first
   };
   if (manager == "rpm")
     return ask({"rpm", subject.starts_with('/') ? "-qf" : "-q", "--qf", "%{NAME}=%{EVR}\n", subject});
@@ -84,7 +85,7 @@ std::string install_command(const backup::Component& version) {
   const bool is_plain = std::ranges::all_of(
       version.id, [](char c) { return std::isalnum(c) != 0 || std::strchr("=.+-_:~^", c) != nullptr; });
   const std::size_t equals = version.id.find('=');
-  if (!is_plain || equals == std::string::npos) return {};
+  if (!is_plain || equals == std::string::npos || std::isalnum(version.id.front()) == 0) return {};
   if (version.source == "rpm") return "dnf downgrade " + std::string(version.id).replace(equals, 1, "-");
   return version.source == "dpkg" ? fmt::format("apt-get install --allow-downgrades {} && apt-mark hold {}",
                                                 version.id, version.id.substr(0, equals))
@@ -92,6 +93,9 @@ std::string install_command(const backup::Component& version) {
 }
 
 Result<void> note_service_start(const Instance& instance) {
+  // This runs as root with the service's environment, whose PATH may have directories of the service's user.
+  ::clearenv();
+  ::setenv("PATH", "/usr/bin:/bin", 1);
   // While this file exists, a version may have started without a record.
   const std::string unrecorded = instance.config_dir() + "/unrecorded-start";
   const bool has_missed_start = path_exists(unrecorded);

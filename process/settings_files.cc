@@ -71,10 +71,10 @@ Result<void> write_settings_file(const std::string& path, const backup::Settings
     return err == 0 ? Result<void>() : errno_error("write " + path, err);
   };
   for (std::size_t slash = 0; (slash = path.find('/', slash + 1)) != std::string::npos;)
-    (void)confined::make_directory(confined::absolute(path.substr(0, slash)), 0755);
+    confined::make_directory(confined::absolute(path.substr(0, slash)), 0755);  // it may exist
   const confined::Path target = confined::absolute(path),
                        temporary = confined::absolute(path + ".sluice-restoring");
-  (void)(S_ISDIR(file.mode) ? confined::make_directory(target, 0700) : confined::unlink(temporary));
+  S_ISDIR(file.mode) ? confined::make_directory(target, 0700) : confined::unlink(temporary);
   UniqueFd fd;
   TRY(check(S_ISDIR(file.mode) ? confined::open_regular(target, O_DIRECTORY, 0, fd)
                                : confined::open_regular(temporary, O_WRONLY | O_CREAT | O_EXCL, 0600, fd)));

@@ -10,8 +10,10 @@ namespace sluice::backup {
 /// A systemd service, or a service of a Compose project. No field has a tab or a newline.
 struct Component {
   std::string id;  ///< differs between versions: PACKAGE=VERSION, the hash of an executable, or an image's ID
-  std::string label;   ///< for people
-  std::string source;  ///< "dpkg", "rpm", an executable's size and time, or an image's name with its digest
+  std::string label;  ///< for people
+  /// For a package, "dpkg" or "rpm". For an image, the name to pull. For an executable, its inode, size and
+  /// time, which avoid hashing it again.
+  std::string source;
   bool operator==(const Component&) const = default;
 };
 /// By the unit's name, or by PROJECT/SERVICE.

@@ -44,11 +44,15 @@ void note_update(History& history, const ApplicationVersion& next) {
     // An updater may replace the containers of a project one by one.
     const std::set<std::string> earlier = updated_components(last->from, last->to);
     const RestorePoint* const point = history.find(*last);
-    if (point != nullptr && std::ranges::find_first_of(updated, earlier) == updated.end() &&
+    const bool continues_last =
+        point != nullptr && std::ranges::find_first_of(updated, earlier) == updated.end() &&
         history.points.back().progress_ms -
                 end_ms(history, static_cast<std::size_t>(point - history.points.data())) <
-            kLongestUpdateMs)
-      return void(last->to = next);
+            kLongestUpdateMs;
+    if (continues_last) {
+      last->to = next;
+      return;
+    }
   }
   history.updates.push_back({history.points.back().number, history.application, next});
   if (history.updates.size() > kKeptUpdates) history.updates.erase(history.updates.begin());

@@ -38,8 +38,12 @@ Result<Settings> read_settings(ObjectStore& store, const std::string& reference)
       !from.ParseFromArray(bytes.data(), static_cast<int>(bytes.size())))
     return make_error(Errc::corrupt, settings_key(reference) + " is damaged");
   Settings settings{{from.roots().begin(), from.roots().end()}, {}};
-  for (const history::Settings::File& one : from.files())
+  for (const history::Settings::File& one : from.files()) {
+    if (!one.path().starts_with('/') || (one.path() + "/").find("/../") != std::string::npos ||
+        one.path().find('\0') != std::string::npos)
+      return make_error(Errc::corrupt, settings_key(reference) + " has a path that leads elsewhere");
     settings.files[one.path()] = {one.owner(), one.mode(), one.content()};
+  }
   return settings;
 }
 

@@ -49,7 +49,7 @@ class PointRecorder {
   /// upload of the files, and returns the end of the manifest that it has read.
   std::set<std::string> cut(std::optional<FunctionRef<Cursor()>> read_files) EXCLUDES(mutex_, changes_mutex_);
   /// Makes a cut that stays until the uploaders have reached it, even through an outage. It keeps the present
-  /// versions of all files readable for that. Returns the same.
+  /// versions of all files readable for that. Returns the databases to upload, like cut().
   std::set<std::string> hold_cut() EXCLUDES(mutex_, changes_mutex_);
   /// The files of a held cut.
   struct HeldFiles {

@@ -64,7 +64,7 @@ Result<void> undo_service_update(const UndoTarget& target, const backup::Applica
 /// shell commands that check the project's files, and that start those images.
 Result<std::pair<std::string, std::string>> prepare_images(const Containers& containers,
                                                            const backup::ApplicationVersion& former,
-                                                           const std::string& directory) {
+                                                           const LocalNode& volume) {
   std::map<std::string, std::string> tags;  // by service
   for (const Container& one : containers) {
     if (!former.contains(one.component()) || tags.contains(one.service)) continue;
@@ -78,7 +78,11 @@ Result<std::pair<std::string, std::string>> prepare_images(const Containers& con
       return with_context("cannot get " + image.label + "; load or build it again", tag.error());
     tags[one.service] = *tag;
   }
-  const Container& any = *std::ranges::max_element(containers, {}, &Container::created_s);
+  // Any image can claim a project by its labels, so these come from a container that has a volume of it.
+  const Container& any = *std::ranges::max_element(containers, {}, [&volume](const Container& one) {
+    return std::pair(one.volumes.contains(volume.name), one.created_s);
+  });
+  const std::string directory = parent_directory(net::unix_socket_of(volume.url));
   const std::string path =
       fmt::format("{}/.undo-{}-{}.yml", directory, any.project, system_clock().wall_ms());
   std::string text = "services:\n", services;
@@ -96,25 +100,25 @@ Result<std::pair<std::string, std::string>> prepare_images(const Containers& con
   return std::pair(compose + " config >/dev/null", compose + " up --detach --no-deps" + services);
 }
 
-/// Each restore waits at its point of no return until the following ones have reached theirs, so either all
-/// volumes change or none does.
-Result<void> undo_together(std::span<const UndoTarget> targets, bool& has_begun) {
-  has_begun = targets.empty();
+/// Recursive: each volume is prepared, and then restores the others from its `before_switch`. So no volume
+/// changes until all are prepared.
+Result<void> undo_together(std::span<const UndoTarget> targets, bool& may_have_changed_data) {
+  may_have_changed_data = targets.empty();
   if (targets.empty()) return {};
   TRY(check_no_container(targets.front().node, 1));
-  return run_pass(targets.front(), Pass::all, [&] { return undo_together(targets.subspan(1), has_begun); });
+  return run_pass(targets.front(), Pass::all,
+                  [&] { return undo_together(targets.subspan(1), may_have_changed_data); });
 }
 
-Result<void> undo_project_update(const std::vector<UndoTarget>& targets, const Containers& containers,
-                                 const backup::Update& update) {
-  TRY_ASSIGN(const auto commands,
-             prepare_images(containers, update.from,
-                            parent_directory(net::unix_socket_of(targets.front().node.url))));
+Result<void> undo_project_update(const std::vector<UndoTarget>& targets, const LocalNode& chosen,
+                                 const Containers& containers, const backup::Update& update) {
+  TRY_ASSIGN(const auto commands, prepare_images(containers, update.from, chosen));
   const auto& [check, start] = commands;
   // The project may have been started with variables that this shell lacks, or by a program that hides its
   // files.
   TRY_ASSIGN(const ProcessOutcome checked,
              run_process({.argv = {"sh", "-c", check}, .descriptors = {}}, std::chrono::minutes(1)));
+  // Compose only warns of a variable that is not set, and still succeeds.
   const bool can_start = checked.exit_code == 0 && checked.message.find("not set") == std::string::npos;
   for (const UndoTarget& target : targets) TRY(run_pass(target, Pass::download));
 
@@ -126,10 +130,10 @@ Result<void> undo_project_update(const std::vector<UndoTarget>& targets, const C
     if (argv.size() > 2) TRY(run_tool(argv));
     return {};
   };
-  bool has_begun = false;
+  bool may_have_changed_data = false;
   Result<void> undone = control_running("stop");
-  if (undone.has_value()) undone = undo_together(targets, has_begun);
-  if (undone.has_error() && has_begun)
+  if (undone.has_value()) undone = undo_together(targets, may_have_changed_data);
+  if (undone.has_error() && may_have_changed_data)
     return make_error(
         undone.error().code,
         "only a part is restored, so the containers stay stopped; fix the cause, and repeat the command: " +
@@ -144,11 +148,14 @@ Result<void> undo_project_update(const std::vector<UndoTarget>& targets, const C
   const Result<std::string> started =
       can_start ? run_tool({"sh", "-c", start}) : make_error(Errc::io, checked.message);
   for (const std::string& name : backup::updated_components(update.from, update.to))
-    print_line(
-        fmt::format("To keep the next `docker compose up` or an updater from repeating the update, give {} "
-                    "its former version in the Compose file: {}{}",
-                    name, update.from.at(name).label,
-                    update.from.at(name).source.empty() ? "" : ", which is " + update.from.at(name).source));
+    print_line(fmt::format(
+        "Now set the image of {} in the Compose file to its former version, {}. That keeps `docker compose "
+        "up` and updaters from repeating the update.",
+        name,
+        update.from.at(name).source.empty() ? update.from.at(name).label : update.from.at(name).source));
+  for (const Container& one : containers)
+    if (one.is_running() && !update.from.contains(one.component()))
+      print_line(one.component() + " stays stopped, because the former version did not have it.");
   if (started.has_value()) return {};
   return make_error(
       Errc::io, fmt::format("the data is back, but the former version has not started: {}. Start it with: {}",
@@ -165,14 +172,25 @@ Result<UpdatePlan> plan_update_undo(const std::string& chosen,
                                            "; it notices those of a systemd service, and of a Compose "
                                            "project with a volume. Use `sluice undo TIME` instead");
   UpdatePlan plan{histories.at(chosen).updates.back(), {}};
+  const auto is_same = [](const auto& one, const auto& other) {
+    return backup::updated_components(one, other).empty();
+  };
   for (const auto& [name, history] : histories) {
-    const bool has_update = !history.updates.empty() &&
-                            backup::updated_components(history.updates.back().from, plan.update.from).empty();
-    const backup::RestorePoint* const point = has_update ? history.find(history.updates.back()) : nullptr;
+    const backup::Update* const last = history.updates.empty() ? nullptr : &history.updates.back();
+    const bool is_that_update =
+        last != nullptr && is_same(last->from, plan.update.from) && is_same(last->to, plan.update.to);
+    // Otherwise a later update has got no point.
+    const bool is_latest =
+        is_same(history.application, plan.update.to) || is_same(history.application, plan.update.from);
+    const backup::RestorePoint* const point = is_that_update && is_latest ? history.find(*last) : nullptr;
     if (point != nullptr) plan.times_ms[name] = point->time_ms;
     if (point == nullptr) other_data.insert("the volume " + name + ", which has no point before that update");
   }
-  if (plan.times_ms.contains(chosen) && (other_data.empty() || force)) return plan;
+  if (!plan.times_ms.contains(chosen))
+    return make_error(
+        Errc::not_found,
+        chosen + " has no point from just before its last update; use `sluice undo TIME` instead");
+  if (other_data.empty() || force) return plan;
   return make_error(Errc::invalid_argument,
                     fmt::format("the project has data that Sluice cannot return: {}. If the former version "
                                 "can use that as it is, add --force",
@@ -196,14 +214,15 @@ Result<void> undo_update(const RestoreArguments& a) {
   for (const Container& one : containers) {
     names.insert(one.volumes.begin(), one.volumes.end());
     for (const std::string& data : one.other_data)
-      if (std::error_code ignored; !std::filesystem::is_other(data, ignored))
-        other_data.insert(data);  // such as Docker's socket
+      // Sockets and devices, such as Docker's socket, hold no data.
+      if (std::error_code ignored; !std::filesystem::is_other(data, ignored)) other_data.insert(data);
   }
   std::vector<UndoTarget> targets;
   for (const std::string& name : names) {
     RestoreArguments arguments = a;
     if (name != chosen->name || names.size() > 1) arguments.instance = name;
     arguments.point.clear();
+    arguments.force = false;  // here it only accepts the other data
     TRY_ASSIGN(const auto node, name == chosen->name ? chosen : find_local_node("", name));
     TRY_ASSIGN(BackupSource origin, find_backup_source(arguments, "", ""));
     targets.push_back({*node, std::move(arguments), std::move(origin)});
@@ -217,7 +236,8 @@ Result<void> undo_update(const RestoreArguments& a) {
   TRY_ASSIGN(const UpdatePlan plan, plan_update_undo(chosen->name, histories, other_data, a.force));
   std::erase_if(targets,
                 [&plan](const UndoTarget& target) { return !plan.times_ms.contains(target.node.name); });
-  const std::int64_t time_ms = plan.times_ms.at(chosen->name);
+  std::int64_t time_ms = INT64_MAX;
+  for (const auto& [name, one_ms] : plan.times_ms) time_ms = std::min(time_ms, one_ms);
   print_line("The last update was of " + backup::describe_update(plan.update.from, plan.update.to) + ".");
   print_line(fmt::format("Undoing it discards all work since {}, which is {} ago.", format_utc(time_ms),
                          rough_duration(system_clock().wall_ms() - time_ms)));
@@ -228,7 +248,7 @@ Result<void> undo_update(const RestoreArguments& a) {
   if (a.is_dry_run) return {};
   if (!a.is_confirmed && ask_user("Undo the update?") != true)
     return make_error(Errc::cancelled, "nothing was changed; add --yes to undo the update");
-  return chosen->is_volume ? undo_project_update(targets, containers, plan.update)
+  return chosen->is_volume ? undo_project_update(targets, *chosen, containers, plan.update)
                            : undo_service_update(targets.front(), plan.update.from);
 }
 

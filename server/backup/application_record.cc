@@ -17,8 +17,6 @@ Result<void> ApplicationRecord::set_version(backup::VersionRecord record,
   if (record.version == former) return {};
   const std::shared_ptr<fuse::Capture> capture = capture_();
   if (capture == nullptr) return make_error(Errc::unavailable, "this node is changing its role");
-  // With the application on every node, another node may have started the new version already.
-  record.precedes_start = record.precedes_start && (config_.run_on == RunOn::primary || config_.volume);
   if (const std::string update = backup::describe_update(former, record.version); !update.empty()) {
     LOG_INFO("an update of {}", update);
     capture->publish_files(storage::OpenFileRule::all);
@@ -52,10 +50,16 @@ Result<void> ApplicationRecord::upload_settings(Upload upload) {
   const NodeBackup::Destinations destinations = backup_.destinations();
   if (destinations.empty()) return {};
   TRY_ASSIGN(const backup::Settings settings, read_local_settings(config_.settings));
+  for (const std::string& root : config_.settings)
+    if (!settings.files.contains(root))
+      return make_error(Errc::not_found, root + " is missing, or is a symbolic link");
   const std::string encoded = backup::encode_settings(settings);
   const std::string present =
       storage::find_attribute(store_.manifest().find("").attributes, storage::kSettingsAttribute);
-  const std::string reference = backup::settings_reference(encoded, present);
+  // A retry must not add another object.
+  reference_ = backup::settings_reference(encoded, reference_);
+  const std::string& reference =
+      backup::settings_reference(encoded, present) == present ? present : reference_;
   if (reference == present && upload == Upload::if_changed && monotonic_now() < repeat_at_) return {};
   for (const auto& destination : destinations)
     TRY(destination->store_settings(backup::settings_key(reference), as_bytes(encoded)));

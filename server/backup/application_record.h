@@ -52,6 +52,7 @@ class ApplicationRecord {
   Mutex settings_mutex_{"ApplicationRecord.settings"};
   /// The upload is repeated then, in case the store has lost the object.
   MonotonicTime repeat_at_ GUARDED_BY(settings_mutex_){};
+  std::string reference_ GUARDED_BY(settings_mutex_);  ///< of the last attempt
   mutable Mutex mutex_{"ApplicationRecord"};
   std::optional<Problem> problem_ GUARDED_BY(mutex_);
   Scheduler scheduler_{"settings", 1, [this](const std::string&) { look(); }};

@@ -97,7 +97,7 @@ class Package(UpdateCase):
             "DEBIAN/control": f"Package: notes\nVersion: {version}.0\nArchitecture: all\nMaintainer: nobody\nDescription: notes\n",
             "DEBIAN/postinst": "#!/bin/sh -e\nsystemctl daemon-reload; systemctl enable notes; systemctl restart notes || true\n",
             "usr/bin/notes": program(version, "/var/lib/notes/notes.db", "/var/lib/notes"),
-            "lib/systemd/system/notes.service": "[Service]\nUser=www-data\nStateDirectory=notes\nExecStart=/usr/bin/notes\n[Install]\nWantedBy=multi-user.target\n",
+            "lib/systemd/system/notes.service": "[Service]\nUser=www-data\nStateDirectory=notes\nEnvironment=PATH=/opt/planted:/usr/bin\nExecStart=/usr/bin/notes\n[Install]\nWantedBy=multi-user.target\n",
             "etc/notes.conf": f"format {version}\n",
         }.items():
             (tree / path).parent.mkdir(parents=True, exist_ok=True)
@@ -112,11 +112,11 @@ class Package(UpdateCase):
 
     def test_upgrade_and_undo(self):
         self.publish(1)
-        self.sh("apt-get install -y notes")
+        self.sh("mkdir /opt/planted; printf '#!/bin/sh\\n: >/run/hacked' >/opt/planted/dpkg-query; chmod 755 /opt/planted/*; apt-get install -y notes")
         self.assert_runs(1)
         protect = 'sluice protect /var/lib/notes --service notes --backup "$BACKUP"'
-        self.assertIn("--settings /etc/notes.conf", self.sh(protect + " --dry-run"))
-        self.sh(protect + " --settings /etc/notes.conf")
+        self.assertIn("--settings /etc/notes.conf", self.sh(protect))
+        self.sh("sluice protect notes --settings /etc/notes.conf")
         self.query("INSERT INTO notes VALUES(1)")
         self.sh("systemctl restart notes")
         self.assertIn("has seen no update", self.refused("sluice undo update"))
@@ -129,13 +129,13 @@ class Package(UpdateCase):
         self.assertRegex(self.refused("sluice undo update"), r"(?s)from notes=1.0 to notes=2.0.*add --yes")
         self.assert_runs(2)
         output = self.sh("sluice undo update --yes")
-        self.assertIn("/etc/notes.conf was different then", output)
+        self.assertIn("/etc/notes.conf has changed since then", output)
         self.assertEqual(self.sh("cat /etc/notes.conf"), "format 2")
         self.sh("systemctl restart notes || true; ! systemctl is-active notes")
         self.sh(output.rpartition("and start it: ")[2].replace("install", "install -y"))
         self.assert_runs(1)
         self.assertEqual(self.query("SELECT text FROM notes"), "1")
-        self.sh("apt-get upgrade -y")
+        self.sh("apt-get upgrade -y; test ! -e /run/hacked")
         self.assert_runs(1)
 
 
@@ -157,7 +157,9 @@ class Settings(ProtectCase):
         self.sh("apt-get update; apt-get install -y ./sluice_*.deb curl" + GITEA)
         run("scp backup.key root@node1:/root/", cwd=WORKSTATION)
         fresh = self.sh("cat /etc/gitea/app.ini")
-        self.assertIn("Add --yes", self.refused('sluice protect /var/lib/gitea --service gitea --backup "$BACKUP" --backup-key-file backup.key'))
+        protect = 'sluice protect /var/lib/gitea --service gitea --backup "$BACKUP" --backup-key-file backup.key'
+        self.assertIn("add --settings /etc/gitea", self.refused(protect + " --yes"))
+        self.assertIn("Add --yes", self.refused(protect + " --settings /etc/gitea"))
         self.assertEqual(self.sh("cat /etc/gitea/app.ini"), fresh)
         self.follow("one-server.md", "Replace the machine", self.shell_on("node1"))
         self.wait_for(self.api + "user/hooks", "Bearer stored-secret")

@@ -66,7 +66,7 @@ class Versions(BackupCase):
 
         settings.write_text("key = second", encoding="ascii")
         add_rows(node.path("app.db"))
-        self.assertIn(f"{settings} was different then", self.sluice("undo", "first", "--url", node.url)[0])
+        self.assertIn(f"{settings} has changed since then", self.sluice("undo", "first", "--url", node.url)[0])
         self.assertEqual(settings.read_text(encoding="ascii"), "key = second")
         copies = Path(f"{node.data}/former-settings{settings.parent}")
         self.assertEqual({copy.name: copy.read_text(encoding="ascii") for copy in copies.iterdir()}, {"app.ini": "key = first"})

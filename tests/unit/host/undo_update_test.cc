@@ -115,10 +115,20 @@ TEST(UpdatePlan, NeedsForceForDataThatItCannotReturn) {
   EXPECT_EQ(plan_update_undo("new", with_new_volume, {}, true).error().code, Errc::not_found);
 }
 
+TEST(UpdatePlan, NeverGoesBackToAnEarlierUpdate) {
+  History missed = history_of({images("1"), images("2"), images("1")});
+  run(missed, images("3"), 60, false);
+  EXPECT_EQ(plan_update_undo("a", {{"a", missed}}, {}, true).error().code, Errc::not_found);
+  const auto plan =
+      plan_update_undo("b", {{"a", missed}, {"b", history_of({images("1"), images("3")})}}, {}, true);
+  EXPECT_THAT(plan->times_ms, ElementsAre(Pair("b", 1)));
+}
+
 TEST(InstallCommand, HasNothingThatAShellWouldRun) {
   EXPECT_THAT(install_command({"gitea=1:1.2~rc+b1", "", "dpkg"}),
               HasSubstr("gitea=1:1.2~rc+b1 && apt-mark hold gitea"));
   EXPECT_EQ(install_command({"gitea=1.2-1.el9", "", "rpm"}), "dnf downgrade gitea-1.2-1.el9");
+  EXPECT_EQ(install_command({"-oDPkg::Pre-Invoke::=reboot", "", "dpkg"}), "");
   EXPECT_EQ(install_command({"gitea=1; reboot", "", "dpkg"}), "");
 }
 
