@@ -95,25 +95,25 @@ Result<void> note_project_start(const Containers& containers, const std::string&
                                 const ApiClient& node) {
   TRY_ASSIGN(const backup::ApplicationVersion recorded, recorded_version(node));
   backup::VersionRecord record = project_version(containers, volume, recorded);
-  std::vector<std::pair<std::string, backup::Component>> to_keep;  // the oldest first
+  std::vector<std::tuple<std::string, backup::Component, ImageAge>> to_keep;  // the oldest first
   for (auto& [name, image] : record.version) {
     if (recorded.contains(name) && recorded.at(name).id == image.id) continue;
     image.source = net::json_text(
         value_or(ask_docker("/images/" + image.id + "/json"), {}, "it then cannot be pulled again"),
         "/RepoDigests/0");
-    if (recorded.contains(name)) to_keep.emplace_back(name, recorded.at(name));
-    to_keep.emplace_back(name, image);
+    if (recorded.contains(name)) to_keep.emplace_back(name, recorded.at(name), ImageAge::former);
+    to_keep.emplace_back(name, image, ImageAge::present);
   }
   if (to_keep.empty()) return {};
   std::thread([to_keep] {
-    for (const auto& [name, image] : to_keep)
-      if (const auto kept = keep_image(name, image); kept.has_error())
+    for (const auto& [name, image, age] : to_keep)
+      if (const auto kept = keep_image(name, image, age); kept.has_error())
         LOG_WARN("cannot keep {} from being pruned: {}", image.label, kept.error().message);
   }).detach();
   return record_version(node, record);
 }
 
-Result<std::string> keep_image(const std::string& component, const backup::Component& image) {
+Result<std::string> keep_image(const std::string& component, const backup::Component& image, ImageAge age) {
   constexpr std::size_t kKeptImages = 4;  // the present one, and those before three updates
   static Mutex mutex{"keep_image"};       // each volume of a project asks
   MutexLock lock(mutex);
@@ -121,13 +121,14 @@ Result<std::string> keep_image(const std::string& component, const backup::Compo
   // No registry can have this name, so no updater pulls it.
   const std::string tag = fmt::format("sluice.invalid/{}:{}", name, image.id),
                     holder = fmt::format("sluice-kept-{}-{}", name, image.id);
-  TRY(run_tool({"docker", "tag", image.id, tag}));
+  // With a second tag, a prune would remove the user's own from the image that is in use.
+  if (age == ImageAge::former) TRY(run_tool({"docker", "tag", image.id, tag}));
   ignore_error(run_tool({"docker", "rm", "--volumes", holder}),
                "it exists only if the image was kept before");
   // This overrides the project's label, which the holder would inherit from an image that Compose has built.
   TRY(run_tool({"docker", "create", "--name", holder, "--label", "sluice.kept=" + name, "--label",
                 "com.docker.compose.project=sluice-kept", "--network", "none", "--entrypoint",
-                "/never-started", tag}));
+                "/never-started", image.id}));
   TRY_ASSIGN(const std::string listed, run_tool({"docker", "ps", "--all", "--filter",
                                                  "label=sluice.kept=" + name, "--format", "{{.Names}}"}));
   const std::vector<std::string> holders = split_list(listed, "\n");  // the newest first

@@ -38,9 +38,10 @@ backup::VersionRecord project_version(const Containers& containers, const std::s
 Result<void> note_project_start(const Containers& containers, const std::string& volume,
                                 const ApiClient& node);
 
-/// Gives the image a tag and a container that never runs, because each protects it from some ways to prune.
-/// Lets all but the last four images of `component` go. Returns the tag. Blocks.
-Result<std::string> keep_image(const std::string& component, const backup::Component& image);
+enum class ImageAge { present, former };
+/// Gives the image a container that never runs, and a former image also a tag, because each protects it from
+/// some ways to prune. Lets all but the last four images of `component` go. Returns that tag. Blocks.
+Result<std::string> keep_image(const std::string& component, const backup::Component& image, ImageAge age);
 
 /// "docker compose" or "docker-compose", whichever this machine has.
 std::string compose_program();

@@ -73,7 +73,7 @@ Result<std::pair<std::string, std::string>> prepare_images(const Containers& con
       print_line("pulling " + image.source);
       TRY(run_tool({"docker", "pull", "--", image.source}));
     }
-    const Result<std::string> tag = keep_image(one.component(), image);
+    const Result<std::string> tag = keep_image(one.component(), image, ImageAge::former);
     if (tag.has_error())
       return with_context("cannot get " + image.label + "; load or build it again", tag.error());
     tags[one.service] = *tag;

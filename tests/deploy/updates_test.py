@@ -31,7 +31,7 @@ def program(version, database, files):
 
 class UpdateCase(ProtectCase):
     def assert_runs(self, version):
-        self.wait_for("cat /proc/[0-9]*/cmdline | tr '\\0' ' ' | grep -o 'sleep .000000' | xargs", rf"^sleep {version}000000$")
+        self.wait_for("cat /proc/[0-9]*/cmdline | tr '\\0' ' ' | grep -o 'sleep [12]000000' | xargs", rf"^sleep {version}000000$")
 
 
 class Project(UpdateCase, volumes_test.VolumesCase):
