@@ -1225,7 +1225,9 @@ class Names(Workload):
         with tempfile.NamedTemporaryFile() as template:
             self.create_tenant(template.name, content)
             shutil.copyfile(template.name, path)
-        if self.client.has_quorum:  # a copy does not wait for the quorum, but the next commit does
+        # A copy does not wait for the quorum, but the next commit does. And if the node has become a replica meanwhile, the
+        # copy is only an ordinary file (decision 0049); the commit then fails, so that the creation counts as interrupted.
+        if self.client.has_quorum or not self.client.is_primary():
             with contextlib.closing(connect(path, 2)) as db:
                 db.execute("PRAGMA user_version=1")
 
