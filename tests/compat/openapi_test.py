@@ -73,6 +73,8 @@ class OpenApi(ClusterCase):
         self.call(second, "POST", "/v1/backup/sync", 503)
         self.call(first, "GET", "/v1/contents")
         self.call(first, "GET", "/v1/application/user")
+        self.call(first, "POST", "/v1/application/version?record=before%0Aapp%091%0A")
+        self.call(first, "GET", "/v1/application/version")
         with_application = self.node("with-application", extra=["--config", self.file("exec.yml", "exec: sleep 600")])
         for action in ("stop", "start", "restart"):
             self.call(with_application, "POST", "/v1/application/" + action)
