@@ -57,7 +57,7 @@ Result<void> end_stop_for_restore(const ApplicationNodes& nodes) {
   TRY_ASSIGN(const net::HttpResponse reply,
              expect_ok(nodes.back().client.post("/v1/application/start?restore=1")));
   const bool stays_stopped = boost::json::parse(reply.body).at("status") == "stopped";
-  print_line(stays_stopped ? "the application stays stopped, as it was before" : "starting the application");
+  print_line(stays_stopped ? "the application stays stopped" : "starting the application");
   ApplicationNodes starting = nodes;
   starting.back().state = "starting";
   return stays_stopped ? Result<void>() : start_application(starting);

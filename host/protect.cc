@@ -303,6 +303,8 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
     TRY_ASSIGN(backup::Settings stored, machine.stored_settings(config_for_checks(config, a)));
     TRY_ASSIGN(a.restored_settings,
                choose_settings(std::move(stored), config.settings, a.is_confirmed || a.is_dry_run));
+    if (a.is_dry_run)
+      for (const auto& [path, file] : a.restored_settings.files) print_line("would restore " + path);
     facts.restores_settings = !a.restored_settings.files.empty();
   }
   TRY_ASSIGN(const ProtectPlan plan, plan_protect(facts));
@@ -325,17 +327,17 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
   if (!facts.is_alone && !a.is_dry_run)
     print_line(fmt::format("This node has started. Once all have, `sluice status {}` shows the primary.",
                            instance.name));
-  if (a.is_dry_run || config.is_replica()) return {};
+  if (config.is_replica()) return {};
   if (a.settings.empty() && config.settings.empty() && facts.has_services) {
     const Unit service =
         value_or(machine.systemd().show(config.services.front()), {}, "it is only for a suggestion");
     if (const auto found = suggest_settings(service, a.compose, config.mountpoint); !found.empty())
       print_line(
           fmt::format("The backup lacks the application's settings, which may have keys to its data. To add "
-                      "them, run: sluice protect {} --settings {}",
-                      instance.name, fmt::join(found, " --settings ")));
+                      "them, repeat this command with --settings {}",
+                      fmt::join(found, " --settings ")));
   }
-  print_line(describe_alerts(config.alerts, "sluice protect " + instance.name));
+  if (!a.is_dry_run) print_line(describe_alerts(config.alerts, "sluice protect " + instance.name));
   return {};
 }
 

@@ -80,16 +80,36 @@ Result<backup::Component> service_version(const Unit& service, const backup::Com
                            stamp};
 }
 
-std::string install_command(const backup::Component& version) {
+std::vector<std::string> related_packages(const backup::Component& installed) {
+  const std::string name = installed.id.substr(0, installed.id.find('='));
+  const auto lines =
+      split_list(value_or(installed.source == "dpkg"
+                              ? run_tool({"dpkg-query", "--show", "--showformat",
+                                          "${Package} ${db:Status-Status}:${source:Package}=${Version}\n"})
+                              : Result<std::string>(""),
+                          "", "apt then names what is missing"),
+                 "\n");
+  const auto own =
+      std::ranges::find_if(lines, [&name](const std::string& line) { return line.starts_with(name + " "); });
+  std::vector<std::string> names;
+  for (const std::string& line : lines)
+    if (own != lines.end() && line != *own && line.ends_with(own->substr(name.size())))
+      names.push_back(line.substr(0, line.find(' ')));
+  return names;
+}
+
+std::string install_command(const backup::Component& version, const std::vector<std::string>& related) {
   // The record has come from the bucket, and the user will paste this into a shell.
   const bool is_plain = std::ranges::all_of(
       version.id, [](char c) { return std::isalnum(c) != 0 || std::strchr("=.+-_:~^", c) != nullptr; });
   const std::size_t equals = version.id.find('=');
   if (!is_plain || equals == std::string::npos || std::isalnum(version.id.front()) == 0) return {};
   if (version.source == "rpm") return "dnf downgrade " + std::string(version.id).replace(equals, 1, "-");
-  return version.source == "dpkg" ? fmt::format("apt-get install --allow-downgrades {} && apt-mark hold {}",
-                                                version.id, version.id.substr(0, equals))
-                                  : "";
+  if (version.source != "dpkg") return {};
+  std::string packages = version.id;
+  for (const std::string& name : related) packages += " " + name + version.id.substr(equals);
+  return fmt::format("apt-get install --allow-downgrades {} && apt-mark hold {}", packages,
+                     version.id.substr(0, equals));
 }
 
 Result<void> note_service_start(const Instance& instance) {

@@ -19,8 +19,11 @@ Result<void> record_version(const ApiClient& primary, const backup::VersionRecor
 /// The package that has the unit's file or its executable, and otherwise the hash of that executable.
 /// `known`, an earlier result, saves most of the work.
 Result<backup::Component> service_version(const Unit& service, const backup::Component& known);
-/// A shell command that installs this version; empty unless it is a package.
-std::string install_command(const backup::Component& version);
+/// The other installed Debian packages that were built together with `installed`, and so may need its
+/// version.
+std::vector<std::string> related_packages(const backup::Component& installed);
+/// A shell command that installs this version, also of the `related` packages; empty unless it is a package.
+std::string install_command(const backup::Component& version, const std::vector<std::string>& related = {});
 
 /// Records the version of the instance's first service. Call it before any of its services starts.
 Result<void> note_service_start(const Instance& instance);

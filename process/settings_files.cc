@@ -22,20 +22,28 @@ std::string owner_names(const struct stat& st) {
   return name + ":" + (found_group != nullptr ? its_group.gr_name : std::to_string(st.st_gid));
 }
 
+Error too_large(const std::string& path) {
+  return make_error(Errc::too_large, "the settings exceed 1 MiB at " + path + "; name only the small files");
+}
+
 /// `bytes` counts all that has been read.
 Result<void> add_settings(const std::string& path, backup::Settings& settings, std::uint64_t& bytes) {
   struct stat st{};
   UniqueFd file;
   int err = confined::stat(confined::absolute(path), st);
+  if (std::string target;
+      err == 0 && S_ISLNK(st.st_mode) && confined::read_symlink(confined::absolute(path), target) == 0) {
+    bytes += path.size() + target.size();
+    settings.files[path] = {owner_names(st), st.st_mode, target};
+    return bytes > kMaxSettingsBytes ? too_large(path) : Result<void>();
+  }
   if (err == 0)
     err = confined::open_regular(confined::absolute(path), S_ISDIR(st.st_mode) ? O_DIRECTORY : O_RDONLY, 0,
                                  file);
   if (err == ENOENT) return {};
   if (err != 0 || ::fstat(file.get(), &st) != 0) return errno_error("read " + path, err != 0 ? err : errno);
   const auto size = static_cast<std::size_t>(S_ISDIR(st.st_mode) ? 0 : st.st_size);
-  if ((bytes += path.size() + size) > kMaxSettingsBytes)
-    return make_error(Errc::too_large,
-                      "the settings exceed 1 MiB at " + path + "; name only the small files");
+  if ((bytes += path.size() + size) > kMaxSettingsBytes) return too_large(path);
   backup::SettingsFile& copy = settings.files[path] = {owner_names(st), st.st_mode, std::string(size, '\0')};
   if (!S_ISDIR(st.st_mode))
     return read_full(file.get(), 0, std::as_writable_bytes(std::span(copy.content)), path);
@@ -75,6 +83,10 @@ Result<void> write_settings_file(const std::string& path, const backup::Settings
   const confined::Path target = confined::absolute(path),
                        temporary = confined::absolute(path + ".sluice-restoring");
   S_ISDIR(file.mode) ? confined::make_directory(target, 0700) : confined::unlink(temporary);
+  if (S_ISLNK(file.mode)) {
+    TRY(check(confined::make_symlink(file.content, temporary)));
+    return check(confined::rename(temporary, target));
+  }
   UniqueFd fd;
   TRY(check(S_ISDIR(file.mode) ? confined::open_regular(target, O_DIRECTORY, 0, fd)
                                : confined::open_regular(temporary, O_WRONLY | O_CREAT | O_EXCL, 0600, fd)));

@@ -6,8 +6,8 @@
 
 namespace sluice {
 
-/// The regular files and directories at and below the `roots`, which may be missing. Errc::too_large beyond
-/// 1 MiB in all.
+/// The regular files, directories and symbolic links at and below the `roots`, which may be missing.
+/// Errc::too_large beyond 1 MiB in all.
 Result<backup::Settings> read_local_settings(const std::vector<std::string>& roots);
 
 /// The paths of the files in `wanted` that this machine lacks or has with other content, and of the

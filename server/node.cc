@@ -1096,6 +1096,8 @@ Result<void> NodeImpl::stop() {
   if (!config_.volume) await_lease_for_last_uploads();  // the service starts a volume again instead
   if (overlap_) overlap_->stop();
   if (has_started_ && config_.run_on == RunOn::primary) stop_application();
+  if (record_)
+    ignore_error(record_->save_settings(ApplicationRecord::Upload::if_changed), "the next start does it");
   stopping_ = true;
   Result<void> first;
   if (overlap_ && !overlap_->reason().empty()) first = make_error(Errc::position, overlap_->reason());

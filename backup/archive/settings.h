@@ -13,8 +13,8 @@ namespace sluice::backup {
 
 struct SettingsFile {
   std::string owner;       ///< USER:GROUP, by name, because the numbers differ between machines
-  std::uint32_t mode = 0;  ///< st_mode, of a regular file or a directory
-  std::string content;
+  std::uint32_t mode = 0;  ///< st_mode, of a regular file, a directory or a symbolic link
+  std::string content;     ///< for a link, its target
   bool operator==(const SettingsFile&) const = default;
 };
 

@@ -40,12 +40,30 @@ Result<backup::History> read_current_history(const UndoTarget& target) {
   return backup::read_history(*store);
 }
 
-Result<void> undo_service_update(const UndoTarget& target, const backup::ApplicationVersion& former) {
-  const auto& [unit, version] = *former.begin();
+/// Returns advice on how to get the former version of a service, or nothing if that is installed already.
+Result<std::string> plan_service_downgrade(const backup::Update& update, const std::string& instance) {
+  const auto& [unit, former] = *update.from.begin();
   TRY_ASSIGN(const Unit service, real_systemd()->show(unit));
-  if (const auto installed = service_version(service, version);
-      installed.has_value() && installed->id == version.id)
-    return run_pass(target, Pass::all);
+  const backup::Component installed = value_or(service_version(service, former), {}, "it has been removed");
+  if (installed.id == former.id) return std::string();
+  if (!installed.id.empty() && update.to.contains(unit) && installed.id != update.to.at(unit).id)
+    return make_error(
+        Errc::invalid_argument,
+        fmt::format("{} is installed, but has never started, so there is no update of it to undo. Install {} "
+                    "again. If the installation has changed the data, also run `sluice undo TIME`",
+                    installed.label, update.to.at(unit).label));
+  const std::string install = install_command(former, related_packages(installed)),
+                    start = "sluice app start " + instance;
+  if (install.empty()) return fmt::format("put back {}, and then run: {}", former.label, start);
+  if (former.source == "dpkg" && run_tool({"apt-get", "download", "--print-uris", former.id}).has_error())
+    print_error("warning: apt no longer offers " + former.id +
+                ". Get that package first, from /var/cache/apt/archives or snapshot.debian.org, because the "
+                "application stays stopped without it");
+  return fmt::format("install the former version, and start it: {} && {}", install, start);
+}
+
+Result<void> undo_service_update(const UndoTarget& target, const std::string& advice) {
+  if (advice.empty()) return run_pass(target, Pass::all);
   // The new version would repeat its migration.
   const auto keep_stopped = [&target]() -> Result<void> {
     TRY_ASSIGN(const ApiClient primary, primary_client(target.arguments));
@@ -53,10 +71,7 @@ Result<void> undo_service_update(const UndoTarget& target, const backup::Applica
     return {};
   };
   TRY(run_pass(target, Pass::all, keep_stopped));
-  const std::string install = install_command(version), start = "sluice app start " + target.node.name;
-  print_line(install.empty()
-                 ? fmt::format("Now put back {}, and then run: {}", version.label, start)
-                 : fmt::format("Now install the former version, and start it: {} && {}", install, start));
+  print_line("Now " + advice);
   return {};
 }
 
@@ -236,11 +251,18 @@ Result<void> undo_update(const RestoreArguments& a) {
   TRY_ASSIGN(const UpdatePlan plan, plan_update_undo(chosen->name, histories, other_data, a.force));
   std::erase_if(targets,
                 [&plan](const UndoTarget& target) { return !plan.times_ms.contains(target.node.name); });
+  TRY_ASSIGN(const std::string advice,
+             chosen->is_volume ? std::string() : plan_service_downgrade(plan.update, chosen->name));
   std::int64_t time_ms = INT64_MAX;
   for (const auto& [name, one_ms] : plan.times_ms) time_ms = std::min(time_ms, one_ms);
   print_line("The last update was of " + backup::describe_update(plan.update.from, plan.update.to) + ".");
   print_line(fmt::format("Undoing it discards all work since {}, which is {} ago.", format_utc(time_ms),
                          rough_duration(system_clock().wall_ms() - time_ms)));
+  if (backup::updated_components(histories.at(chosen->name).application, plan.update.from).empty())
+    print_line(
+        "The former version has been started again since. If you have undone this update before, you do not "
+        "need to again.");
+  if (!advice.empty()) print_line("Afterwards, you will have to " + advice);
   for (UndoTarget& target : targets) {
     target.arguments.timestamp = format_utc(plan.times_ms.at(target.node.name));
     TRY(run_pass(target, a.is_dry_run ? Pass::all : Pass::count));
@@ -249,7 +271,7 @@ Result<void> undo_update(const RestoreArguments& a) {
   if (!a.is_confirmed && ask_user("Undo the update?") != true)
     return make_error(Errc::cancelled, "nothing was changed; add --yes to undo the update");
   return chosen->is_volume ? undo_project_update(targets, *chosen, containers, plan.update)
-                           : undo_service_update(targets.front(), plan.update.from);
+                           : undo_service_update(targets.front(), advice);
 }
 
 }  // namespace sluice::host

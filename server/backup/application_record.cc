@@ -29,8 +29,11 @@ Result<void> ApplicationRecord::set_version(backup::VersionRecord record,
 
 void ApplicationRecord::look() {
   if (config_.settings.empty()) return;
-  const bool is_saved = save_settings(Upload::if_changed).has_value();
-  scheduler_.schedule("", deadline_in(std::chrono::seconds(is_saved ? 60 : 5)));
+  // The repetition replaces a copy that has vanished from the store.
+  const bool repeats = monotonic_now() >= repeat_at_;
+  const bool is_saved = save_settings(repeats ? Upload::always : Upload::if_changed).has_value();
+  if (repeats && is_saved) repeat_at_ = deadline_in(std::chrono::hours(1));
+  scheduler_.schedule("", deadline_in(std::chrono::seconds(is_saved ? 2 : 10)));
 }
 
 Result<void> ApplicationRecord::save_settings(Upload upload) {
@@ -51,7 +54,7 @@ Result<void> ApplicationRecord::upload_settings(Upload upload) {
   if (destinations.empty()) return {};
   TRY_ASSIGN(const backup::Settings settings, read_local_settings(config_.settings));
   for (const std::string& root : config_.settings)
-    if (!settings.files.contains(root))
+    if (!settings.files.contains(root) || S_ISLNK(settings.files.at(root).mode))
       return make_error(Errc::not_found, root + " is missing, or is a symbolic link");
   const std::string encoded = backup::encode_settings(settings);
   const std::string present =
@@ -60,10 +63,9 @@ Result<void> ApplicationRecord::upload_settings(Upload upload) {
   reference_ = backup::settings_reference(encoded, reference_);
   const std::string& reference =
       backup::settings_reference(encoded, present) == present ? present : reference_;
-  if (reference == present && upload == Upload::if_changed && monotonic_now() < repeat_at_) return {};
+  if (reference == present && upload == Upload::if_changed) return {};
   for (const auto& destination : destinations)
     TRY(destination->store_settings(backup::settings_key(reference), as_bytes(encoded)));
-  repeat_at_ = deadline_in(std::chrono::hours(1));
   const std::shared_ptr<fuse::Capture> capture = capture_();
   return reference == present || capture == nullptr
              ? Result<void>()

@@ -21,7 +21,7 @@ class ApplicationRecord {
                     FindCapture capture)
       : config_(config), store_(store), backup_(backup), capture_(std::move(capture)) {}
 
-  /// From now on, it looks at the settings every minute.
+  /// From now on, it looks at the settings every two seconds.
   void start() { scheduler_.schedule("", monotonic_now()); }
   /// Call once the backup's term has ended, which cancels an upload.
   void stop() { scheduler_.join(); }
@@ -51,7 +51,7 @@ class ApplicationRecord {
   Mutex version_mutex_{"ApplicationRecord.version"};
   Mutex settings_mutex_{"ApplicationRecord.settings"};
   /// The upload is repeated then, in case the store has lost the object.
-  MonotonicTime repeat_at_ GUARDED_BY(settings_mutex_){};
+  MonotonicTime repeat_at_{};                          ///< only for look()
   std::string reference_ GUARDED_BY(settings_mutex_);  ///< of the last attempt
   mutable Mutex mutex_{"ApplicationRecord"};
   std::optional<Problem> problem_ GUARDED_BY(mutex_);

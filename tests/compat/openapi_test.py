@@ -90,6 +90,7 @@ class OpenApi(ClusterCase):
         self.call(first, "POST", "/v1/forget?node=none", 404)
         self.call(first, "POST", "/v1/sync-mode?mode=fast", 400)
         second.promote()
+        wait_until(lambda: second.status()["election"]["state"] == "leading", 30, second.log_tail)  # its role changes first
         self.call(second, "POST", "/v1/promote?node=" + second.status()["node_id"])
 
         # A commit that only the former primary has ends in lost+found.
@@ -109,6 +110,7 @@ class OpenApi(ClusterCase):
         self.call(second, "GET", f"/v1/diverged/a.db/{report['id']}/copy")
 
         second.promote()
+        wait_until(lambda: second.status()["election"]["state"] == "leading", 30, second.log_tail)  # its role changes first
         first.wait_ready()
         for node in (first, second):
             for path in ("/v1/health", "/v1/ready", "/v1/primary", "/metrics", "/v1/status", "/v1/cluster", "/v1/events", "/v1/databases/a.db/export"):

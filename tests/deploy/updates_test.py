@@ -94,7 +94,7 @@ class Package(UpdateCase):
     def publish(self, version):
         tree = self.root_of("node1") / f"opt/notes-{version}"
         for path, text in {
-            "DEBIAN/control": f"Package: notes\nVersion: {version}.0\nArchitecture: all\nMaintainer: nobody\nDescription: notes\n",
+            "DEBIAN/control": f"Package: notes\nVersion: {version}.0\nArchitecture: all\nDepends: notes-data (= {version}.0)\nMaintainer: nobody\nDescription: notes\n",
             "DEBIAN/postinst": "#!/bin/sh -e\nsystemctl daemon-reload; systemctl enable notes; systemctl restart notes || true\n",
             "usr/bin/notes": program(version, "/var/lib/notes/notes.db", "/var/lib/notes"),
             "lib/systemd/system/notes.service": "[Service]\nUser=www-data\nStateDirectory=notes\nEnvironment=PATH=/opt/planted:/usr/bin\nExecStart=/usr/bin/notes\n[Install]\nWantedBy=multi-user.target\n",
@@ -104,6 +104,7 @@ class Package(UpdateCase):
             (tree / path).write_text(text)
             (tree / path).chmod(0o755 if text.startswith("#!") else 0o644)
         self.sh(f"""mkdir -p /opt/packages; cd /opt/packages; chmod -R go+rX /opt/notes-{version}; dpkg-deb --build /opt/notes-{version} .
+                    install -d -m 755 /opt/data/DEBIAN; sed 's/^Package.*/&-data/; s/^Depends.*/Source: notes/' /opt/notes-{version}/DEBIAN/control >/opt/data/DEBIAN/control; dpkg-deb --build /opt/data .
                     for deb in *.deb; do dpkg-deb --field $deb; echo "Filename: ./$deb"; echo "Size: $(stat -c %s $deb)"; echo "SHA256: $(sha256sum <$deb | cut -c -64)"; echo; done >Packages
                     echo 'deb [trusted=yes] file:/opt/packages ./' >/etc/apt/sources.list.d/notes.list; apt-get update""")
 
@@ -116,7 +117,7 @@ class Package(UpdateCase):
         self.assert_runs(1)
         protect = 'sluice protect /var/lib/notes --service notes --backup "$BACKUP"'
         self.assertIn("--settings /etc/notes.conf", self.sh(protect))
-        self.sh("sluice protect notes --settings /etc/notes.conf")
+        self.sh(protect + " --settings /etc/notes.conf")
         self.query("INSERT INTO notes VALUES(1)")
         self.sh("systemctl restart notes")
         self.assertIn("has seen no update", self.refused("sluice undo update"))
@@ -126,9 +127,12 @@ class Package(UpdateCase):
         self.query("INSERT INTO notes VALUES(2)")
         self.wait_for("sluice status", "notes=1.0 to notes=2.0")
 
-        self.assertRegex(self.refused("sluice undo update"), r"(?s)from notes=1.0 to notes=2.0.*add --yes")
+        self.sh("mv /opt/packages/Packages /opt; : >/opt/packages/Packages; apt-get update")
+        self.assertRegex(self.refused("sluice undo update"), r"(?s)no longer offers notes=1.0.*from notes=1.0 to notes=2.0.*add --yes")
+        self.sh("mv /opt/Packages /opt/packages; apt-get update")
         self.assert_runs(2)
         output = self.sh("sluice undo update --yes")
+        self.assertNotIn("no longer offers", output)
         self.assertIn("/etc/notes.conf has changed since then", output)
         self.assertEqual(self.sh("cat /etc/notes.conf"), "format 2")
         self.sh("systemctl restart notes || true; ! systemctl is-active notes")
@@ -151,6 +155,7 @@ class Settings(ProtectCase):
         self.sh(f"{GITEA_USER}\n{self.api}user/hooks --json {hook}")
         self.follow("one-server.md", "Protect the application", self.shell_on("node1"))
         shutil.copy(self.root_of("node1") / "etc/sluice/gitea/backup.key", WORKSTATION)
+        self.sh("ln -s app.ini /etc/gitea/last-change; systemctl disable --now sluice@gitea")
 
         self.machines["node1"].close()
         self.machines["node1"] = self.boot("node1")
@@ -163,5 +168,5 @@ class Settings(ProtectCase):
         self.assertEqual(self.sh("cat /etc/gitea/app.ini"), fresh)
         self.follow("one-server.md", "Replace the machine", self.shell_on("node1"))
         self.wait_for(self.api + "user/hooks", "Bearer stored-secret")
-        self.assertEqual(self.sh("stat --format %U /etc/gitea/app.ini"), "git")
+        self.assertEqual(self.sh("stat --format %U /etc/gitea/app.ini; readlink /etc/gitea/last-change"), "git\napp.ini")
         self.wait_for("sluice status --check", "No problems")

@@ -65,8 +65,9 @@ class Versions(BackupCase):
             self.assertRaises(OSError, os.removexattr, node.mount, attribute)
 
         settings.write_text("key = second", encoding="ascii")
+        os.unlink(settings.parent / "planted")
         add_rows(node.path("app.db"))
         self.assertIn(f"{settings} has changed since then", self.sluice("undo", "first", "--url", node.url)[0])
         self.assertEqual(settings.read_text(encoding="ascii"), "key = second")
         copies = Path(f"{node.data}/former-settings{settings.parent}")
-        self.assertEqual({copy.name: copy.read_text(encoding="ascii") for copy in copies.iterdir()}, {"app.ini": "key = first"})
+        self.assertEqual(((copies / "app.ini").read_text(encoding="ascii"), os.readlink(copies / "planted")), ("key = first", "/etc/shadow"))
