@@ -43,7 +43,7 @@ class InPlaceRestore {
   Result<void> run() {
     if (options_.force) TRY(find_damaged_paths());
     TRY(observe());
-    if (options_.pass == InPlaceOptions::Pass::count) {
+    if (options_.only_counts) {
       print_line(fmt::format("{} database(s), file(s) and directories in {} have changed since then",
                              plan_.changes.size(), description_.mountpoint));
       return {};
@@ -59,25 +59,16 @@ class InPlaceRestore {
                                 : "nothing has been changed since then; if the disk may have damaged the "
                                   "data, add --force, which reads all of it");
     if (options_.is_dry_run ||
-        (plan_.changes.empty() && !description_.is_half_restored && !options_.before_switch))
+        (plan_.changes.empty() && !description_.is_half_restored && !options_.around_stop))
       return {};
 
     TRY_ASSIGN(staging_, Staging::open(description_, wanted_));
-    for (int round = 1;; ++round) {
-      if (const Result<void> prepared = prepare(); prepared.has_error()) return give_up(prepared.error());
-      if (options_.pass == InPlaceOptions::Pass::download) {
-        staging_->keep();
-        return {};
-      }
-      const Result<bool> is_complete = stop_writers();
-      if (is_complete.has_value() && *is_complete) break;
-      const Result<void> resumed = resume_writers(description_.is_half_restored);
-      if (resumed.has_error()) print_error(resumed.error().message);
-      if (is_complete.has_error()) return give_up(is_complete.error());
-      if (round == kMaxRounds)
-        return give_up(make_error(
-            Errc::busy, "the application keeps changing further files; run `sluice app stop` first"));
-      print_line("the application has changed further files while it stopped; getting them too");
+    if (const Result<void> prepared = prepare(); prepared.has_error()) return give_up(prepared.error());
+    const auto stop = [this] { return stop_with_all_staged(); };
+    if (const Result<void> stopped = options_.around_stop ? options_.around_stop(stop) : stop();
+        stopped.has_error()) {
+      cancel_stop();
+      return give_up(stopped.error());
     }
     save_last_changes();
 
@@ -191,6 +182,26 @@ class InPlaceRestore {
                       limit);
   }
 
+  Result<void> stop_with_all_staged() {
+    for (int round = 1;; ++round) {
+      has_begun_stop_ = true;
+      TRY_ASSIGN(const bool is_complete, stop_writers());
+      if (is_complete) return {};
+      if (round == kMaxRounds)
+        return make_error(Errc::busy,
+                          "the application keeps changing further files; run `sluice app stop` first");
+      cancel_stop();
+      print_line("the application has changed further files while it stopped; getting them too");
+      TRY(prepare());
+    }
+  }
+
+  void cancel_stop() {
+    if (!std::exchange(has_begun_stop_, false)) return;
+    const Result<void> resumed = resume_writers(description_.is_half_restored);
+    if (resumed.has_error()) print_error(resumed.error().message);
+  }
+
   /// Returns false if the application has changed something whose former content is not staged.
   Result<bool> stop_writers() {
     if (options_.keeps_running) return staging_->missing(plan_).empty();
@@ -198,9 +209,7 @@ class InPlaceRestore {
     if (is_undo()) TRY(node_.set_only_writer(true));
     TRY(observe());
     TRY(staging_->check_room(plan_, present_));
-    if (!staging_->missing(plan_).empty()) return false;
-    if (options_.before_switch) TRY(options_.before_switch());
-    return true;
+    return staging_->missing(plan_).empty();
   }
 
   /// The application must not see what an earlier restore has left unfinished.
@@ -342,6 +351,7 @@ class InPlaceRestore {
   std::set<std::string> damaged_;  ///< on the disk, and not replaced yet
   std::set<std::string> written_;  ///< the files and databases that have got their content
   std::string saved_time_;         ///< of the last state that the backup keeps for the way back
+  bool has_begun_stop_ = false;
 };
 
 }  // namespace

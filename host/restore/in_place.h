@@ -28,11 +28,12 @@ struct InPlaceOptions {
   bool force = false;
   bool keeps_running = false;
   std::string way_back{};  ///< is printed before the time of the present state
-  /// A first pass only says how much differs, or only downloads that for the next pass.
-  enum class Pass { count, download, all };
-  Pass pass = Pass::all;
-  /// If set, it runs once the application has stopped and all is downloaded. An error changes nothing.
-  std::function<Result<void>()> before_switch{};
+  /// Only says how much differs.
+  bool only_counts = false;
+  /// If set, it runs once all is downloaded, and must call `stop`, which stops the application and gets what
+  /// that has changed last. The data changes when it returns, unless it returns an error.
+  using AroundStop = std::function<Result<void>(const std::function<Result<void>()>& stop)>;
+  AroundStop around_stop{};
 };
 
 /// Downloads the differences while the application runs. Only then does it stop the application, and from

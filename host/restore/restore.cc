@@ -264,8 +264,7 @@ class RestoreRun final : Downloads {
                source == Source::database ? wanted_database() : wanted_scope(source));
     // It is read now, because nothing after the switch may need the bucket.
     const auto top = tree_.entries.find("");
-    const bool shows_settings =
-        a_.mode == Mode::undo && a_.pass == InPlaceOptions::Pass::all && top != tree_.entries.end();
+    const bool shows_settings = a_.mode == Mode::undo && !a_.only_counts && top != tree_.entries.end();
     const auto settings = backup::read_settings(
         *root_.store,
         shows_settings ? storage::find_attribute(top->second.attributes, storage::kSettingsAttribute) : "");
@@ -275,7 +274,7 @@ class RestoreRun final : Downloads {
                          {a_.is_dry_run, a_.force, a_.keeps_running,
                           a_.mode == Mode::undo ? "to return to the present state, run: " + undo_command(a_)
                                                 : "to undo this, repeat the command with --timestamp ",
-                          a_.pass, a_.before_switch});
+                          a_.only_counts, a_.around_stop});
     // Other settings may be the reason why the application has not started.
     const Result<void> shown =
         settings.has_value() ? show_former_settings(*settings, a_.is_dry_run ? "" : description.data_dir)

@@ -25,8 +25,8 @@ struct RestoreArguments : NodeArguments {
   bool if_db_not_exists = false;
   bool if_replica_exists = false;
   bool is_confirmed = false;  ///< by --yes
-  InPlaceOptions::Pass pass = InPlaceOptions::Pass::all;
-  std::function<Result<void>()> before_switch{};  ///< see InPlaceOptions
+  bool only_counts = false;
+  InPlaceOptions::AroundStop around_stop{};  ///< see InPlaceOptions
 };
 
 /// A decimal number, or 16 hexadecimal digits.

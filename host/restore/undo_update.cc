@@ -13,7 +13,7 @@
 namespace sluice::host {
 namespace {
 
-using Pass = InPlaceOptions::Pass;
+using Stop = std::function<Result<void>()>;
 
 /// One instance that the command returns.
 struct UndoTarget {
@@ -23,10 +23,9 @@ struct UndoTarget {
   std::shared_ptr<void> mount{};  ///< of a volume
 };
 
-Result<void> run_pass(const UndoTarget& target, Pass pass, std::function<Result<void>()> before_switch = {}) {
+Result<void> undo(const UndoTarget& target, InPlaceOptions::AroundStop around_stop = {}) {
   RestoreArguments arguments = target.arguments;
-  arguments.pass = pass;
-  arguments.before_switch = std::move(before_switch);
+  arguments.around_stop = std::move(around_stop);
   TRY(restore(std::move(arguments), target.origin));
   return {};
 }
@@ -63,14 +62,15 @@ Result<std::string> plan_service_downgrade(const backup::Update& update, const s
 }
 
 Result<void> undo_service_update(const UndoTarget& target, const std::string& advice) {
-  if (advice.empty()) return run_pass(target, Pass::all);
+  if (advice.empty()) return undo(target);
   // The new version would repeat its migration.
-  const auto keep_stopped = [&target]() -> Result<void> {
+  const auto keep_stopped = [&target](const Stop& stop) -> Result<void> {
+    TRY(stop());
     TRY_ASSIGN(const ApiClient primary, primary_client(target.arguments));
     TRY(expect_ok(primary.post("/v1/application/stop")));
     return {};
   };
-  TRY(run_pass(target, Pass::all, keep_stopped));
+  TRY(undo(target, keep_stopped));
   print_line("Now " + advice);
   return {};
 }
@@ -115,18 +115,19 @@ Result<std::pair<std::string, std::string>> prepare_images(const Containers& con
   return std::pair(compose + " config >/dev/null", compose + " up --detach --no-deps" + services);
 }
 
-/// Recursive: each volume is prepared, and then restores the others from its `before_switch`. So no volume
-/// changes until all are prepared.
-Result<void> undo_together(std::span<const UndoTarget> targets, bool& may_have_changed_data) {
-  may_have_changed_data = targets.empty();
-  if (targets.empty()) return {};
-  TRY(check_no_container(targets.front().node, 1));
-  return run_pass(targets.front(), Pass::all,
-                  [&] { return undo_together(targets.subspan(1), may_have_changed_data); });
+/// Prepares each volume, and continues with the others from within its undo. So `stop_all` runs once all are
+/// prepared, with the `stops` that they have collected, and no volume changes before it has succeeded.
+Result<void> undo_together(std::span<const UndoTarget> targets, std::vector<Stop>& stops,
+                           const Stop& stop_all) {
+  if (targets.empty()) return stop_all();
+  return undo(targets.front(), [&](const Stop& stop) {
+    stops.push_back(stop);
+    return undo_together(targets.subspan(1), stops, stop_all);
+  });
 }
 
 Result<void> undo_project_update(const std::vector<UndoTarget>& targets, const LocalNode& chosen,
-                                 const Containers& containers, const backup::Update& update) {
+                                 const Containers& containers, const backup::Update& update, bool force) {
   TRY_ASSIGN(const auto commands, prepare_images(containers, update.from, chosen));
   const auto& [check, start] = commands;
   // The project may have been started with variables that this shell lacks, or by a program that hides its
@@ -135,9 +136,12 @@ Result<void> undo_project_update(const std::vector<UndoTarget>& targets, const L
              run_process({.argv = {"sh", "-c", check}, .descriptors = {}}, std::chrono::minutes(1)));
   // Compose only warns of a variable that is not set, and still succeeds.
   const bool can_start = checked.exit_code == 0 && checked.message.find("not set") == std::string::npos;
-  for (const UndoTarget& target : targets) TRY(run_pass(target, Pass::download));
+  if (!can_start && !force)
+    return make_error(
+        Errc::invalid_argument,
+        "Compose could not start the former version: " + checked.message +
+            ". Correct the project's files, or set its variables; or add --force to return only the data");
 
-  print_line("stopping the containers");
   const auto control_running = [&containers](const char* action) -> Result<void> {
     std::vector<std::string> argv{"docker", action};
     for (const Container& one : containers)
@@ -145,20 +149,33 @@ Result<void> undo_project_update(const std::vector<UndoTarget>& targets, const L
     if (argv.size() > 2) TRY(run_tool(argv));
     return {};
   };
-  bool may_have_changed_data = false;
-  Result<void> undone = control_running("stop");
-  if (undone.has_value()) undone = undo_together(targets, may_have_changed_data);
-  if (undone.has_error() && may_have_changed_data)
+  enum class Stage { preparing, stopping, changing } stage = Stage::preparing;
+  std::vector<Stop> stops;
+  const Result<void> undone = undo_together(targets, stops, [&]() -> Result<void> {
+    stage = Stage::stopping;
+    print_line("stopping the containers");
+    TRY(control_running("stop"));
+    for (const UndoTarget& target : targets) TRY(check_no_container(target.node, 1));
+    for (const Stop& stop : stops) TRY(stop());
+    stage = Stage::changing;
+    return {};
+  });
+  if (undone.has_error() && stage == Stage::changing)
     return make_error(
         undone.error().code,
         "only a part is restored, so the containers stay stopped; fix the cause, and repeat the command: " +
             undone.error().message);
-  if (undone.has_error()) {
-    if (const Result<void> started = control_running("start"); started.has_error())
+  if (undone.has_error() && stage == Stage::stopping) {
+    print_line("starting the containers again");
+    // A container may still be stopping, and `docker start` would take it for a running one.
+    if (const Result<void> started = control_running("restart"); started.has_error())
       print_error(started.error().message);
-    return undone;
   }
+  TRY(undone);
 
+  print_line(
+      "The way back needs `docker compose stop` before those commands, and `docker compose up --detach` "
+      "after them.");
   if (can_start) print_line("starting the former version");
   const Result<std::string> started =
       can_start ? run_tool({"sh", "-c", start}) : make_error(Errc::io, checked.message);
@@ -262,15 +279,25 @@ Result<void> undo_update(const RestoreArguments& a) {
     print_line(
         "The former version has been started again since. If you have undone this update before, you do not "
         "need to again.");
+  for (const backup::Update& earlier : histories.at(chosen->name).updates)
+    if (const backup::RestorePoint* const point = histories.at(chosen->name).find(earlier);
+        point != nullptr && earlier.point < plan.update.point &&
+        backup::updated_components(earlier.from, plan.update.from).empty())
+      print_error(fmt::format(
+          "warning: that version was updated before. If it has not worked since, this point has data of the "
+          "newer version, and you need `sluice undo {}` instead",
+          format_utc(point->time_ms)));
   if (!advice.empty()) print_line("Afterwards, you will have to " + advice);
   for (UndoTarget& target : targets) {
     target.arguments.timestamp = format_utc(plan.times_ms.at(target.node.name));
-    TRY(run_pass(target, a.is_dry_run ? Pass::all : Pass::count));
+    UndoTarget counted = target;
+    counted.arguments.only_counts = !a.is_dry_run;
+    TRY(undo(counted));
   }
   if (a.is_dry_run) return {};
   if (!a.is_confirmed && ask_user("Undo the update?") != true)
     return make_error(Errc::cancelled, "nothing was changed; add --yes to undo the update");
-  return chosen->is_volume ? undo_project_update(targets, *chosen, containers, plan.update)
+  return chosen->is_volume ? undo_project_update(targets, *chosen, containers, plan.update, a.force)
                            : undo_service_update(targets.front(), advice);
 }
 

@@ -220,7 +220,7 @@ void add_application_problems(ProblemList& list, const ApplicationStatus& applic
     list.add(Kind::application, Severity::error, "the application is FAILING: " + cause, remedy);
   else if (application.state == stopped)
     list.add(Kind::application, Severity::warning, "the application is stopped: " + application.cause,
-             "run `sluice app start`");
+             "run `sluice app start`; after `sluice undo update`, install the former version first");
   else if (application.state == restoring && is_primary)  // a replica may not know that it has finished
     list.add(Kind::application, Severity::error,
              "the application is stopped for a restore, and its data may be half restored",

@@ -72,10 +72,13 @@ class Project(UpdateCase, volumes_test.VolumesCase):
         self.refused("sluice undo update --instance notes_files --yes")
         self.assert_runs(2)
         self.assertEqual(self.in_app("sqlite3 /db/notes.db 'SELECT body FROM notes'"), "1\n2")
-        self.sh("docker rm --force other")
+        self.sh("docker rm --force other; echo '  bad: [' >>/root/notes/docker-compose.yml")
+        self.assertIn("Compose could not start", self.refused("sluice undo update --instance notes_files --yes"))
+        self.sh("sed -i '$d' /root/notes/docker-compose.yml")
 
         output = self.sh("sluice undo update --instance notes_files --yes")
         self.assertIn("from repeating the update", output)
+        self.assertNotRegex(output.partition("stopping the containers")[2], "downloading|uploading")
         self.assert_runs(1)
         self.assertEqual(self.in_app("sqlite3 /db/notes.db 'SELECT text FROM notes'; ls /files"), "1\nfirst")
 

@@ -174,7 +174,7 @@ class OneMachine(VolumesCase):
         self.sh("docker run --rm --network none -v wiki_old:/old busybox sh -c 'echo page >/old/file'")
         self.follow(PAGE, "Bring existing data along", self.shell_on("node1"))
         self.assertEqual(self.sh("docker run --rm --network none -v wiki_new:/new busybox cat /new/file"), "page")
-        self.assertRegex(self.sh("sluice status"), r"(?s)No problems.*\ngitea_data .*\nwiki_new .*not in use here")
+        self.wait_for("sluice status", r"(?s)No problems.*\ngitea_data .*\nwiki_new .*not in use here")  # its node stays for a moment
         self.assertIn("A volume of Sluice is in use", attempt("dpkg --remove sluice", prefix=self.shell_on("node1"))[1])
         self.replace_the_machine(writer)
 
