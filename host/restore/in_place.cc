@@ -79,6 +79,7 @@ class InPlaceRestore {
           "only a part is restored, so the application stays stopped; fix the cause, and repeat the command",
           switched.error());
     }
+    if (options_.after_switch) options_.after_switch();
     const Result<void> resumed = resume_writers(false);
     if (const auto saved = save(kLastUploadLimit); saved.has_error() && saved.error().code != Errc::deadline)
       print_error("warning: the data is restored, but " + saved.error().message);

@@ -34,6 +34,8 @@ struct InPlaceOptions {
   /// that has changed last. The data changes when it returns, unless it returns an error.
   using AroundStop = std::function<Result<void>(const std::function<Result<void>()>& stop)>;
   AroundStop around_stop{};
+  /// If set, it runs after the data has changed, and before the application starts.
+  std::function<void()> after_switch{};
 };
 
 /// Downloads the differences while the application runs. Only then does it stop the application, and from

@@ -17,6 +17,7 @@
 #include "host/restore/restored_tree.h"
 #include "host/restore/time_phrase.h"
 #include "host/settings.h"
+#include "host/versions.h"
 #include "process/exit_code.h"
 #include "storage/tree/manifest/extended_attributes.h"
 #include "storage/types/database_name.h"
@@ -269,12 +270,22 @@ class RestoreRun final : Downloads {
         *root_.store,
         shows_settings ? storage::find_attribute(top->second.attributes, storage::kSettingsAttribute) : "");
     TRY_ASSIGN(const NodeDescription description, node->describe());
+    // The recorded version goes back with the data. Otherwise, after undoing an undo, the next start would
+    // count as an update of data that has been migrated already.
+    const auto restore_version = [&] {
+      if (a_.mode != Mode::undo || top == tree_.entries.end()) return;
+      const backup::ApplicationVersion version =
+          backup::decode_version(storage::find_attribute(top->second.attributes, storage::kVersionAttribute))
+              .version;
+      if (!version.empty())
+        ignore_error(record_version(primary, {version, false}), "the next start records one");
+    };
     const Result<void> restored =
         restore_in_place(*node, wanted, *this,
                          {a_.is_dry_run, a_.force, a_.keeps_running,
                           a_.mode == Mode::undo ? "to return to the present state, run: " + undo_command(a_)
                                                 : "to undo this, repeat the command with --timestamp ",
-                          a_.only_counts, a_.around_stop});
+                          a_.only_counts, a_.around_stop, restore_version});
     // Other settings may be the reason why the application has not started.
     const Result<void> shown =
         settings.has_value() ? show_former_settings(*settings, a_.is_dry_run ? "" : description.data_dir)

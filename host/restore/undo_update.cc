@@ -276,9 +276,7 @@ Result<void> undo_update(const RestoreArguments& a) {
   print_line(fmt::format("Undoing it discards all work since {}, which is {} ago.", format_utc(time_ms),
                          rough_duration(system_clock().wall_ms() - time_ms)));
   if (backup::updated_components(histories.at(chosen->name).application, plan.update.from).empty())
-    print_line(
-        "The former version has been started again since. If you have undone this update before, you do not "
-        "need to again.");
+    print_line("This update has been undone before, or the former version has been started again.");
   for (const backup::Update& earlier : histories.at(chosen->name).updates)
     if (const backup::RestorePoint* const point = histories.at(chosen->name).find(earlier);
         point != nullptr && earlier.point < plan.update.point &&

@@ -17,7 +17,8 @@ Result<void> ApplicationRecord::set_version(backup::VersionRecord record,
   if (record.version == former) return {};
   const std::shared_ptr<fuse::Capture> capture = capture_();
   if (capture == nullptr) return make_error(Errc::unavailable, "this node is changing its role");
-  if (const std::string update = backup::describe_update(former, record.version); !update.empty()) {
+  if (const std::string update = backup::describe_update(former, record.version);
+      record.precedes_start && !update.empty()) {
     LOG_INFO("an update of {}", update);
     capture->publish_files(storage::OpenFileRule::all);
     ignore_error(capture->capture_all(), "a database that fails reports that itself");

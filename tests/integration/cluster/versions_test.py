@@ -45,9 +45,15 @@ class Versions(BackupCase):
         node.start()
         self.assertEqual(wait_until(lambda: self.updates(node), 60, node.log_tail), [update])
         moment = datetime.fromtimestamp(update["time_ms"] // 1000, timezone.utc).strftime(f"%FT%T.{update['time_ms'] % 1000:03}Z")
-        self.sluice("undo", "--url", node.url, moment)
+        output = self.sluice("undo", "--url", node.url, moment)[0]
         self.assertEqual(dump(node.path("app.db")), before)
         self.assertEqual([name for name in os.listdir(node.mount) if "format" in name], ["format"])
+
+        self.sluice("undo", "--url", node.url, output.partition("run: sluice undo ")[2].splitlines()[0].split()[-1])
+        start_version(node, 2)
+        add_rows(node.path("app.db"))
+        self.sync(node)
+        self.assertEqual(self.updates(node), [update], "the data of version 2 is no point before an update to it")
 
     def test_settings_are_hidden_from_the_mount_and_never_overwritten(self):
         settings = Path(self.root, "etc/app.ini")
