@@ -1,5 +1,5 @@
 // Counts the exceptions that the checks make. tests/lint/quoted_limits checks that each quotes
-// docs/limits.md.
+// docs/limits.md or docs/reference/rare-cases.md.
 #pragma once
 
 namespace sluice::sim {

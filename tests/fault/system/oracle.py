@@ -62,7 +62,7 @@ class Round:
             pickle.dump(before, file)
 
     def meet_limit(self, quote):
-        """Counts an exception that a check makes. `quote` is from docs/limits.md."""
+        """Counts an exception that a check makes. `quote` is from docs/limits.md or docs/reference/rare-cases.md."""
         self.limits_met[quote] += 1
 
     def records(self, workload=None):
