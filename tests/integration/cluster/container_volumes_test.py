@@ -330,7 +330,11 @@ class Tenants(VolumeCase):
             db.execute("INSERT INTO t VALUES(1)")
             db.commit()
             wait_until(lambda: "almost only of holes" in self.one.status(), 60, self.one.status)
-            self.assertRaises(sqlite3.OperationalError, db.executescript, "PRAGMA journal_mode=wal; INSERT INTO t VALUES(2); PRAGMA wal_checkpoint")
+            db.executescript("PRAGMA journal_mode=wal; INSERT INTO t VALUES(2)")
+            with contextlib.suppress(sqlite3.OperationalError):  # as the guide says, it can fail
+                db.execute("PRAGMA wal_checkpoint")
+            self.assertEqual(db.execute("SELECT x FROM t").fetchall(), [(1,), (2,)])
+            self.assertRegex(self.one.status(), "(?s)At risk.*almost only of holes")
         for pid in self.one.node_processes():
             self.assertLess(int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text(encoding="ascii"))[1]), 200_000)
 
