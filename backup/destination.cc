@@ -955,7 +955,7 @@ Result<std::optional<DatabasePoint>> Destination::delete_if_lost(const std::stri
     if (!take_over)
       return make_error(Errc::corrupt,
                         "the recovery could not restore it; restore an earlier point with --in-place, "
-                        "or run `sluice backup take-over` to record its deletion");
+                        "or run `sluice repair backup` to record its deletion");
     while (read.has_error() && !is_outage(read.error()) && ++object != catalog.objects().rend())
       read = archive.read_point(*object);
     DatabasePoint last =
@@ -991,7 +991,7 @@ Result<std::optional<DatabasePoint>> Destination::delete_if_lost(const std::stri
       board_.report_discarded({name, head.timestamp_ms, head.timestamp_ms});
     return make_error(Errc::position,
                       fmt::format("the backup at {} has a database that this node lacks; restore it with "
-                                  "--in-place, or run `sluice backup take-over` to record its deletion",
+                                  "--in-place, or run `sluice repair backup` to record its deletion",
                                   archive.url()));
   }
 

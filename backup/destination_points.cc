@@ -217,8 +217,8 @@ Result<void> Destination::add_named_point(const std::string& name) {
   const std::vector<NamedPoint> copies = board_.status().named_points;
   return edit_history([&](History& history) -> Result<void> {
     if (history.find(name) != nullptr || std::ranges::count(copies, name, &NamedPoint::name) != 0)
-      return make_error(Errc::exists,
-                        "the point " + name + " exists; choose another name, or `sluice point remove` it");
+      return make_error(Errc::exists, "the point " + name +
+                                          " exists; choose another name, or `sluice backup point remove` it");
     if (history.points.empty())
       return make_error(Errc::not_found, "there is no database and no file to keep");
     const Versions all = history.versions_at(history.points.back());

@@ -514,7 +514,7 @@ Result<void> Recovery::record_states() {
     const auto added = add_recovered_states(*remote, local_.node_id(), states, local_.clock().wall_ms());
     if (added.has_value()) continue;
     if (is_outage(added.error())) return with_context(remote->url(), added.error());
-    LOG_WARN("cannot record the recovery in {}, so its backups may need `sluice backup take-over`: {}",
+    LOG_WARN("cannot record the recovery in {}, so its backups may need `sluice repair backup`: {}",
              remote->url(), added.error().message);
   }
   return {};

@@ -1,4 +1,4 @@
-// `sluice backup` and `sluice point`.
+// `sluice backup` and `sluice backup point`.
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <boost/json.hpp>
@@ -365,8 +365,8 @@ std::shared_ptr<BackupArguments> add_node_command(CLI::App* command, const char*
 
 }  // namespace
 
-void add_backup_commands(CLI::App& app, Command& selected) {
-  auto* group = app.add_subcommand("backup", "Inspect and verify backups");
+void add_backup_commands(CLI::App& app, CLI::App& repair, Command& selected) {
+  auto* group = app.add_subcommand("backup", "List and verify the backup, and name its restore points");
   group->require_subcommand(1);
 
   auto* list = group->add_subcommand("list", "Show the databases, files and times that can be restored");
@@ -388,13 +388,13 @@ void add_backup_commands(CLI::App& app, Command& selected) {
                                                      : run_on_primary(a, "verify", "restores to");
   });
 
-  auto* sync = group->add_subcommand("sync", "Wait until the backup has every commit so far");
-  on_selected(sync, add_node_command(sync, "NAME", "database (default: all)"), selected,
+  auto* flush = group->add_subcommand("flush", "Wait until the backup has every commit so far");
+  on_selected(flush, add_node_command(flush, "NAME", "database (default: all)"), selected,
               [](const BackupArguments& a) { return run_on_primary(a, "sync", "backed up to"); });
 
-  auto* take_over = group->add_subcommand(
-      "take-over", "Continue a backup that another node or cluster wrote, with this node's content");
-  on_selected(take_over, add_node_command(take_over, "NAME", "database (default: all)"), selected,
+  auto* resume = repair.add_subcommand(
+      "backup", "Continue a backup that another node or cluster wrote, with this node's content");
+  on_selected(resume, add_node_command(resume, "NAME", "database (default: all)"), selected,
               [](const BackupArguments& a) { return run_on_primary(a, "take-over", "backed up to"); });
 
   auto* keygen = group->add_subcommand("keygen", "Create a key for --backup-key-file; needs no node");
@@ -404,7 +404,7 @@ void add_backup_commands(CLI::App& app, Command& selected) {
                    "add the key to an existing file, which keeps its keys for older objects");
   on_selected(keygen, key, selected, generate_backup_key);
 
-  auto* points = app.add_subcommand("point", "Keep the present state under a name, as before an upgrade");
+  auto* points = group->add_subcommand("point", "Keep the present state under a name, as before an upgrade");
   points->require_subcommand(1);
   const char* const name_help = "letters, digits, '-', '_' and '.'";
   auto* add = points->add_subcommand("add", "Give the present state a name, under which it never expires");

@@ -1,4 +1,4 @@
-// `sluice branch`: an independent copy of a live or past database.
+// `sluice db branch`: an independent copy of a live or past database.
 #include <CLI/CLI.hpp>
 #include <boost/json.hpp>
 
@@ -27,8 +27,8 @@ Result<void> run_branch(const BranchArguments& a) {
 
 }  // namespace
 
-void add_branch_command(CLI::App& app, Command& selected) {
-  auto* command = app.add_subcommand("branch", "Make an independent copy of a database on every node");
+void add_branch_command(CLI::App& db, Command& selected) {
+  auto* command = db.add_subcommand("branch", "Make an independent copy of a database on every node");
   const auto a = std::make_shared<BranchArguments>();
   command->add_option("SOURCE", a->source, "the database to copy, relative to the mount")->required();
   command->add_option("NAME", a->name, "the new database; its directory must exist")->required();

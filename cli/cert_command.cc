@@ -1,4 +1,4 @@
-// `sluice cert`: creates a certificate authority, and certificates for nodes and clients.
+// `sluice cluster cert`: creates a certificate authority, and certificates for nodes and clients.
 #include <CLI/CLI.hpp>
 #include <filesystem>
 
@@ -57,8 +57,8 @@ Result<void> create_certificate(CertArguments a) {
 
 }  // namespace
 
-void add_cert_command(CLI::App& app, Command& selected) {
-  auto* cert = app.add_subcommand("cert", "Create a TLS certificate, and an authority if there is none");
+void add_cert_command(CLI::App& cluster, Command& selected) {
+  auto* cert = cluster.add_subcommand("cert", "Create a TLS certificate, and an authority if there is none");
   auto a = std::make_shared<CertArguments>();
   cert->add_option("DIR", a->directory, "directory for ca.pem, ca.key, node.pem and node.key")->required();
   cert->add_option("HOST", a->hosts, "names and IP addresses in the URLs of the nodes that will use it");

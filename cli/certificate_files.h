@@ -1,5 +1,5 @@
-// The files of `sluice cert` and `sluice init`. Every write is atomic and durable, and replaces an existing
-// file.
+// The files of `sluice cluster cert` and `sluice cluster init`. Every write is atomic and durable, and
+// replaces an existing file.
 #pragma once
 
 #include <sys/types.h>

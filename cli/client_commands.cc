@@ -248,8 +248,8 @@ Result<void> log_extract(const ClientArguments& a) {
   return {};
 }
 
-void add_log_commands(CLI::App& app, Command& selected) {
-  auto* log = app.add_subcommand("log", "Inspect a database's change log");
+void add_log_commands(CLI::App& repair, Command& selected) {
+  auto* log = repair.add_subcommand("log", "Inspect a database's change log");
   log->require_subcommand(1);
   auto* list = log->add_subcommand("list", "List the change sets in the log");
   auto arguments = with_node_options<ClientArguments>(list);
@@ -259,7 +259,7 @@ void add_log_commands(CLI::App& app, Command& selected) {
       ->type_name("N");
   list->add_flag("--json", arguments->as_json, "print the API's JSON");
   on_selected(list, arguments, selected, log_list);
-  auto* dump = log->add_subcommand("dump", "Verify one change set and print its header and pages");
+  auto* dump = log->add_subcommand("dump", "Check one change set and print its header and pages");
   arguments = with_node_options<ClientArguments>(dump);
   dump->add_option("NAME", arguments->name, "database")->required();
   dump->add_option("TXID", arguments->txid, "TXID, decimal or 16 hex digits")->required();
@@ -311,8 +311,8 @@ Result<void> upgrade(const ClientArguments& a) {
 
 }  // namespace
 
-void add_client_commands(CLI::App& app, Command& selected) {
-  auto* import = app.add_subcommand("import", "Import a SQLite file into the primary");
+void add_client_commands(CLI::App& app, CLI::App& db, CLI::App& repair, Command& selected) {
+  auto* import = db.add_subcommand("import", "Import a SQLite file into the primary");
   auto arguments = with_node_options<ClientArguments>(import);
   import
       ->add_option("PATH", arguments->path,
@@ -323,14 +323,14 @@ void add_client_commands(CLI::App& app, Command& selected) {
   import->add_flag("--replace", arguments->replace, "replace an existing database, in one transaction");
   on_selected(import, arguments, selected, import_path);
 
-  auto* out = app.add_subcommand("export", "Write a consistent copy of a database to a file");
+  auto* out = db.add_subcommand("export", "Write a consistent copy of a database to a file");
   arguments = with_node_options<ClientArguments>(out);
   out->add_option("--name", arguments->name, "database")->type_name("NAME")->required();
   out->add_option("OUT", arguments->path, "file to write")->required();
   out->add_flag("--force", arguments->force, "overwrite OUT");
   on_selected(out, arguments, selected, export_file);
 
-  auto* check = app.add_subcommand("verify", "Compare every page with its recorded checksum");
+  auto* check = db.add_subcommand("check", "Compare every page with its recorded checksum");
   arguments = with_node_options<ClientArguments>(check);
   check->add_option("NAME", arguments->name, "database (default: all)");
   check->add_flag("--integrity", arguments->integrity, "also run PRAGMA integrity_check on a copy");
@@ -339,11 +339,11 @@ void add_client_commands(CLI::App& app, Command& selected) {
   on_selected(check, arguments, selected, verify);
 
   auto* renew = app.add_subcommand(
-      "upgrade", "Hot-restart the node into the installed executable; applications stay connected");
+      "upgrade", "Switch to a newly installed version of Sluice; applications stay connected");
   on_selected(renew, with_node_options<ClientArguments>(renew), selected, upgrade);
 
-  add_log_commands(app, selected);
-  add_diverged_commands(app, selected);
+  add_log_commands(repair, selected);
+  add_diverged_commands(repair, selected);
 }
 
 }  // namespace sluice::cli

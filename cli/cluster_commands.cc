@@ -158,7 +158,7 @@ Result<void> promote(const PromoteArguments& a) {
   return {};
 }
 
-Result<void> follow(const NodeArguments& a) {
+Result<void> rejoin(const NodeArguments& a) {
   TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY(expect_ok(client.post("/v1/follow?force=1")));
   for (const auto deadline = monotonic_now() + kFollowLimit;; std::this_thread::sleep_for(kStatusPoll)) {
@@ -169,7 +169,7 @@ Result<void> follow(const NodeArguments& a) {
       return make_error(Errc::unavailable, "the replica has not connected: " +
                                                std::string(primary.at("last_error").as_string()));
   }
-  std::printf("%s follows its primary; `sluice diverged list` shows the data that it saves\n",
+  std::printf("%s follows its primary; `sluice repair diverged list` shows the data that it saves\n",
               client.url().c_str());
   return {};
 }
@@ -240,7 +240,8 @@ Result<int> run_halted(ApiClient& client, const RunArguments& a, std::string_vie
 // Unless a halt must be held, the program replaces this process.
 Result<int> run(RunArguments a, const std::vector<std::string>& application) {
   if (application.empty())
-    return make_error(Errc::invalid_argument, "no program: sluice run [options] -- PROGRAM ARGUMENTS…");
+    return make_error(Errc::invalid_argument,
+                      "no program: sluice cluster run [options] -- PROGRAM ARGUMENTS…");
   if (!a.socket.empty()) return server::run_for_socket(a.socket, application);
   TRY_ASSIGN(ApiClient client, host::make_client(a));
   if (a.if_candidate) {
@@ -277,8 +278,9 @@ Result<int> run(RunArguments a, const std::vector<std::string>& application) {
 
 }  // namespace
 
-void add_cluster_commands(CLI::App& app, const std::vector<std::string>& application, Command& selected) {
-  auto* command = app.add_subcommand("promote", "Hand the primary role over to this node or to NODE");
+void add_cluster_commands(CLI::App& cluster, CLI::App& repair, const std::vector<std::string>& application,
+                          Command& selected) {
+  auto* command = cluster.add_subcommand("promote", "Hand the primary role over to this node or to NODE");
   auto promotion = with_node_options<PromoteArguments>(command);
   command->add_option("NODE", promotion->node, "host name, URL or id of another node");
   command->add_flag(
@@ -291,28 +293,28 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
       ->excludes("NODE", "--force");
   on_selected(command, promotion, selected, promote);
 
-  command = app.add_subcommand("follow", "Make this replica follow a primary that lacks its transactions");
-  auto follower = with_node_options<NodeArguments>(command);
+  command = repair.add_subcommand("rejoin", "Make this replica accept a primary that lacks its transactions");
+  auto replica = with_node_options<NodeArguments>(command);
   command->add_flag("--force")
       ->description(
           "confirm that this replica and its connected replicas move those transactions to lost+found")
       ->required();
-  on_selected(command, follower, selected, follow);
+  on_selected(command, replica, selected, rejoin);
 
   command =
-      app.add_subcommand("adopt", "Replicate a database that was changed while the primary was stopped");
+      repair.add_subcommand("adopt", "Replicate a database that was changed while the primary was stopped");
   auto adoption = with_node_options<AdoptArguments>(command);
   command->add_option("NAME", adoption->name, "the database; its files replace the copies on all replicas")
       ->required();
   command->add_flag("--force", adoption->force, "if the file is missing, delete the database on all nodes");
   on_selected(command, adoption, selected, adopt);
 
-  command = app.add_subcommand("forget", "Remove a node from the members of the cluster");
+  command = cluster.add_subcommand("forget", "Remove a node from the members of the cluster");
   auto forgotten = with_node_options<ForgetArguments>(command);
   command->add_option("NODE", forgotten->node, "host name, URL or id of the node")->required();
   on_selected(command, forgotten, selected, forget);
 
-  command = app.add_subcommand("sync-mode", "Set how many nodes must store a commit before it succeeds");
+  command = cluster.add_subcommand("sync-mode", "Set how many nodes must store a commit before it succeeds");
   auto sync = with_node_options<SyncModeArguments>(command);
   command
       ->add_option("MODE", sync->mode,
@@ -320,7 +322,7 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
       ->required();
   on_selected(command, sync, selected, set_sync_mode);
 
-  command = app.add_subcommand("run", "Run PROGRAM (after --) once this node is in the right role");
+  command = cluster.add_subcommand("run", "Run PROGRAM (after --) once this node is in the right role");
   auto arguments = with_node_options<RunArguments>(command);
   command->add_flag("--if-candidate", arguments->if_candidate,
                     "run only if this node can become the primary; otherwise exit with status 0");

@@ -1,4 +1,4 @@
-// `sluice diverged`: inspects transactions that a node committed or received but the cluster lacks.
+// `sluice repair diverged`: inspects transactions that a node committed or received but the cluster lacks.
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
@@ -161,8 +161,9 @@ std::shared_ptr<DivergedArguments> with_report_options(CLI::App* command) {
 
 }  // namespace
 
-void add_diverged_commands(CLI::App& app, Command& selected) {
-  auto* diverged = app.add_subcommand("diverged", "Inspect this node's transactions that the cluster lacks");
+void add_diverged_commands(CLI::App& repair, Command& selected) {
+  auto* diverged =
+      repair.add_subcommand("diverged", "Inspect this node's transactions that the cluster lacks");
   diverged->require_subcommand(1);
   auto* all = diverged->add_subcommand("list", "List the reports in lost+found");
   auto arguments = with_node_options<DivergedArguments>(all);

@@ -18,17 +18,15 @@ using Words = std::vector<std::string>;
 
 constexpr std::size_t kHelpWidth = 100;
 constexpr std::size_t kOptionColumn = 30;
-constexpr std::size_t kCommandColumn = 14;
+constexpr std::size_t kCommandColumn = 13;
 constexpr const char* kDefaultGroup = "Options";
 
 /// The root's commands, in the order of the help.
 const std::vector<std::pair<std::string, Words>>& command_groups() {
   static const std::vector<std::pair<std::string, Words>> groups = {
-      {"Everyday commands", {"protect", "volumes", "status", "undo", "point", "app", "unprotect"}},
-      {"Node commands", {"mount", "init", "doctor", "upgrade", "cert", "version"}},
-      {"Data and backup commands", {"import", "export", "branch", "backup", "restore"}},
-      {"Cluster commands", {"promote", "forget", "sync-mode", "run"}},
-      {"Repair commands", {"verify", "diverged", "follow", "adopt", "log"}}};
+      {"Setup commands", {"protect", "volumes", "mount", "unprotect"}},
+      {"Everyday commands", {"status", "undo", "restore", "app", "doctor", "upgrade"}},
+      {"Further commands", {"backup", "db", "cluster", "repair"}}};
   return groups;
 }
 
@@ -37,10 +35,11 @@ constexpr std::string_view kExamples[] = {
     "sluice mount --data /var/lib/sluice --owner 1000:1000 --backup s3://BUCKET/PREFIX /srv/databases",
     "sluice mount --data /tmp/b-data --listen 127.0.0.1:20203 --primary-url http://127.0.0.1 /tmp/b",
     "sluice mount --config /etc/sluice/sluice.yml -- my-app serve",
-    "sluice init my-cluster node1 node2 node3 --owner 1000:1000 --backup s3://BUCKET/PREFIX -- my-app",
-    "sluice init my-cluster node1 node2 node3 --from gitea --proxy-target 127.0.0.1:3000",
+    "sluice cluster init keys node1 node2 node3 --name app --owner app --backup s3://BUCKET -- my-app",
+    "sluice cluster init my-cluster node1 node2 node3 --from gitea --proxy-target 127.0.0.1:3000",
     "sluice protect /var/lib/gitea --service gitea --backup s3://BUCKET/gitea",
     "sluice protect /srv/wiki/data --compose /srv/wiki --backup s3://BUCKET/wiki",
+    "sluice protect /srv/data --backup s3://BUCKET/shop --owner www-data -- /opt/shop/server",
     "sluice unprotect gitea",
     "sluice volumes install --backup s3://BUCKET/volumes",
     "sluice volumes take-over wiki_data",
@@ -52,39 +51,38 @@ constexpr std::string_view kExamples[] = {
     "sluice undo 10 minutes ago",
     "sluice undo update",
     "sluice undo before-upgrade",
-    "sluice point add before-upgrade",
-    "sluice point remove before-upgrade",
+    "sluice backup point add before-upgrade",
+    "sluice backup point remove before-upgrade",
     "sluice doctor --config /etc/sluice/sluice.yml",
     "sluice status --check",
     "sluice status --page",
     "sluice upgrade",
-    "sluice cert certs node1 node2 node3",
-    "sluice cert certs --role monitor",
-    "sluice version",
-    "sluice import --name app.db /home/me/old.db",
-    "sluice export --name app.db copy.db",
-    "sluice branch app.db test.db",
+    "sluice cluster cert certs node1 node2 node3",
+    "sluice cluster cert certs --role monitor",
+    "sluice db import --name app.db /home/me/old.db",
+    "sluice db export --name app.db copy.db",
+    "sluice db branch app.db test.db",
     "sluice backup list s3://BUCKET/PREFIX",
     "sluice backup verify",
-    "sluice backup sync",
-    "sluice backup take-over app.db",
+    "sluice backup flush",
+    "sluice repair backup app.db",
     "sluice backup keygen /etc/sluice/backup.key",
     "sluice restore -o copy.db s3://BUCKET/PREFIX/app.db",
     "sluice restore -o copy.db --timestamp '2 hours ago' /srv/databases/app.db",
     "sluice restore --in-place --timestamp 2026-12-24T10:00:00Z uploads",
-    "sluice promote node2",
-    "sluice forget node3",
-    "sluice sync-mode quorum",
-    "sluice run --if-candidate --promote -- my-app migrate",
-    "sluice verify --integrity app.db",
-    "sluice diverged list",
-    "sluice diverged show app.db REPORT",
-    "sluice diverged export app.db REPORT saved.db",
-    "sluice follow --force",
-    "sluice adopt app.db",
-    "sluice log list app.db",
-    "sluice log dump app.db 42",
-    "sluice log extract app.db 42 42.ltx"};
+    "sluice cluster promote node2",
+    "sluice cluster forget node3",
+    "sluice cluster sync-mode quorum",
+    "sluice cluster run --if-candidate --promote -- my-app migrate",
+    "sluice db check --integrity app.db",
+    "sluice repair diverged list",
+    "sluice repair diverged show app.db REPORT",
+    "sluice repair diverged export app.db REPORT saved.db",
+    "sluice repair rejoin --force",
+    "sluice repair adopt app.db",
+    "sluice repair log list app.db",
+    "sluice repair log dump app.db 42",
+    "sluice repair log extract app.db 42 42.ltx"};
 constexpr std::string_view kRootExamples =
     "  sluice protect /var/lib/gitea --service gitea --backup s3://BUCKET/gitea\n"
     "  sluice status\n"

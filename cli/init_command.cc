@@ -1,4 +1,4 @@
-// `sluice init`: writes the configuration and the keys of a single server or of a cluster (decision 0040).
+// `sluice cluster init`: writes the configuration and the keys of a cluster (decision 0040).
 #include <fmt/format.h>
 #include <unistd.h>
 
@@ -82,7 +82,7 @@ Result<void> check_hosts(const InitArguments& a) {
   if (!a.edge_hosts.empty() && (a.hosts.size() == 1 || a.run_on == "primary"))
     return make_error(Errc::invalid_argument,
                       "--edge needs two or more other hosts, and --run-on all, because an edge replica runs "
-                      "its own instance of the application");
+                      "its own copy of the application");
   std::vector<std::string> hosts = a.hosts;
   hosts.insert(hosts.end(), a.edge_hosts.begin(), a.edge_hosts.end());
   std::set<std::string> seen;
@@ -214,13 +214,14 @@ void ask_for_health_path(InitArguments& a) {
 
 void print_next_steps(const InitArguments& a, const NodeFiles& first) {
   print_line(fmt::format("Copy the files of each node to its {}, and run `sluice {}` there.",
-                         a.instance().config_dir(), a.name.empty() ? "doctor" : "protect " + a.name));
+                         a.instance().config_dir(),
+                         a.name.empty() ? "doctor && systemctl enable --now sluice" : "protect " + a.name));
   print_line("Keep " + a.output + " in a safe place, apart from the nodes and the bucket:");
   print_line("no backup can be restored without backup.key, and no node can be added without ca.key.");
   print_line("A node that is running uses new settings only after a restart.");
   if (first.kind == host::NodeKind::single) return;
   if (a.health_check.empty() && !a.proxy_target.empty())
-    print_error(fmt::format("warning: {} Add the path with `sluice init {} --health-check PATH`.",
+    print_error(fmt::format("warning: {} Add the path with `sluice cluster init {} --health-check PATH`.",
                             kWithoutHealthCheck, a.output));
   if (a.run_on == "primary") {
     print_line("Only the primary runs the application. If it keeps no state in memory and has no timers,");
@@ -235,7 +236,7 @@ void print_next_steps(const InitArguments& a, const NodeFiles& first) {
   }
   if (first.config.find("\nsync: backup") != std::string::npos) {
     print_line("Each write waits for the bucket (sync: backup), so that one node can go on without a loss.");
-    print_line("With three nodes, `sluice sync-mode quorum` makes commits and failovers faster.");
+    print_line("With three nodes, `sluice cluster sync-mode quorum` makes commits and failovers faster.");
   } else if (a.hosts.size() == 2) {
     print_error("warning: with fewer than three nodes, writes stop when any node is down");
   }
@@ -265,7 +266,7 @@ Result<std::optional<host::SetupArguments>> recall_arguments(InitArguments& a) {
   if (a.run_on.empty()) a.run_on = "primary";
   while (a.directory.size() > 1 && a.directory.ends_with('/')) a.directory.pop_back();
   if (a.name.empty() && !a.directory.empty()) a.name = a.derive_name();
-  if (!a.name.empty() && a.directory.empty()) return make_error(Errc::invalid_argument, "--name needs --dir");
+  if (!a.name.empty() && a.directory.empty() && a.services.empty()) a.directory = "/srv/databases";
   return earlier;
 }
 
@@ -296,10 +297,9 @@ Result<void> init_cluster(InitArguments a) {
   // New keys would split a cluster whose files are here. A backup.key on its own is for a new authority.
   if (found || has_key) TRY(backup::read_key_file(key_path));
   if (!found && files > (has_key ? 1 : 0))
-    return make_error(
-        Errc::exists,
-        a.output +
-            " is not empty and has no ca.key; name a new directory, or that of an earlier `sluice init`");
+    return make_error(Errc::exists, a.output +
+                                        " is not empty and has no ca.key; name a new directory, or that of "
+                                        "an earlier `sluice cluster init`");
   const net::KeyPair authority = found ? *found : net::create_authority(kAuthorityDays);
   std::vector<NodeFiles> nodes;
   for (const std::string& host : a.hosts) {
@@ -327,15 +327,14 @@ Result<void> init_cluster(InitArguments a) {
   print_next_steps(a, nodes.front());
   Config first;
   load_yaml(nodes.front().config, first);
-  print_line(host::describe_alerts(first.alerts, "sluice init " + a.output));
+  print_line(host::describe_alerts(first.alerts, "sluice cluster init " + a.output));
   return {};
 }
 
 }  // namespace
 
-void add_init_command(CLI::App& app, std::vector<std::string> application, Command& selected) {
-  auto* init =
-      app.add_subcommand("init", "Write the configuration and the keys for one server or for a cluster");
+void add_init_command(CLI::App& cluster, std::vector<std::string> application, Command& selected) {
+  auto* init = cluster.add_subcommand("init", "Write the configuration and the keys of each node");
   auto a = std::make_shared<InitArguments>();
   a->application = std::move(application);
   a->command = init;
@@ -343,10 +342,7 @@ void add_init_command(CLI::App& app, std::vector<std::string> application, Comma
           "DIR", a->output,
           "a directory for the cluster's keys and each node's files, which remembers the other arguments")
       ->required();
-  init->add_option(
-      "HOST", a->hosts,
-      "the names or IP addresses at which the nodes reach each other; one host is a server with a "
-      "backup, and more are a cluster with TLS and failover");
+  init->add_option("HOST", a->hosts, "the names or IP addresses at which the nodes reach each other");
   init->add_option("--from", a->from,
                    "start from this instance of `sluice protect`, with its settings and its key")
       ->type_name("NAME");
@@ -365,9 +361,8 @@ void add_init_command(CLI::App& app, std::vector<std::string> application, Comma
       ->type_name("HOST:PORT");
   init->add_option(
           "--run-on", a->run_on,
-          "primary (default): one instance, which moves with the primary; suits any application. all: an "
-          "instance on every node; only for applications that keep no state in memory. none: you start such "
-          "an application yourself")
+          "primary (default): only the primary runs the application, which suits any. all: every node runs "
+          "it, so it must keep no state in memory. none: you start such an application yourself")
       ->type_name("primary|all|none");
   init->add_option("--env", a->environment,
                    "a variable for the application; without a value, the current one; repeatable")
@@ -382,7 +377,8 @@ void add_init_command(CLI::App& app, std::vector<std::string> application, Comma
   init->add_flag("--force", a->force,
                  "discard the arguments of earlier runs and your edits, but keep the keys");
   init->footer(
-      "Name the application's --service and --dir, or add `-- APP ARG...` to have Sluice run it as --owner.\n"
+      "Name the application's --service and --dir, or give a --name and `-- APP ARG...` to have Sluice run "
+      "it as --owner.\n"
       "To change something, repeat the command with DIR and only the new arguments, such as all HOSTs and "
       "one more.");
   on_selected(init, a, selected, init_cluster);

@@ -1,6 +1,6 @@
 // Entry point of the sluice executable. Exit codes, for every command:
 //   0    success
-//   1    failure, a mismatch found by `verify`, or an external unmount
+//   1    failure, a mismatch found by `db check`, or an external unmount
 //   2    invalid flags or configuration
 //   3    the node is unreachable or temporarily unavailable
 //   126  the application given in `mount … -- APP` cannot be executed
@@ -28,50 +28,91 @@ void bound_heap() {
   ::mallopt(M_TRIM_THRESHOLD, 8 << 20);  // keep small ones: reusing a trimmed page costs page faults
 }
 
+/// Rewrites the command names of version 0.2, which work until 1.0. Those of LiteFS are among them.
+void translate_former_names(std::vector<std::string>& arguments) {
+  using Words = std::vector<std::string>;
+  constexpr std::pair<std::string_view, std::string_view> kRenamed[] = {{"init", "cluster init"},
+                                                                        {"cert", "cluster cert"},
+                                                                        {"promote", "cluster promote"},
+                                                                        {"forget", "cluster forget"},
+                                                                        {"sync-mode", "cluster sync-mode"},
+                                                                        {"run", "cluster run"},
+                                                                        {"import", "db import"},
+                                                                        {"export", "db export"},
+                                                                        {"branch", "db branch"},
+                                                                        {"verify", "db check"},
+                                                                        {"point", "backup point"},
+                                                                        {"backup sync", "backup flush"},
+                                                                        {"follow", "repair rejoin"},
+                                                                        {"adopt", "repair adopt"},
+                                                                        {"diverged", "repair diverged"},
+                                                                        {"log", "repair log"},
+                                                                        {"backup take-over", "repair backup"},
+                                                                        {"version", "--version"}};
+  for (const auto& [former, present] : kRenamed) {
+    const Words words = split_list(former, " ");
+    const auto [unmatched, rest] = std::ranges::mismatch(words, arguments);
+    if (unmatched != words.end()) continue;
+    Words translated = split_list(present, " ");
+    translated.insert(translated.end(), rest, arguments.end());
+    arguments = std::move(translated);
+    return;
+  }
+}
+
+/// Removes "--" and the application's command after it, and returns that command. If the arguments take no
+/// application, "--" only ends the options, so that a name can begin with a dash.
+std::vector<std::string> take_application(std::vector<std::string>& arguments) {
+  const auto dashes = std::ranges::find(arguments, "--");
+  if (dashes == arguments.end()) return {};
+  const std::string& command = arguments[arguments.front() == "cluster" ? 1 : 0];
+  if (command != "protect" && command != "mount" && command != "doctor" && command != "init" &&
+      command != "run")
+    return {};
+  std::vector<std::string> application(dashes + 1, arguments.end());
+  arguments.erase(dashes, arguments.end());
+  return application;
+}
+
 int run(int argc, char** argv) {
   bound_heap();
   std::vector<std::string> arguments(argv + 1, argv + argc);
   for (const std::string& flag : translate_litefs_flags(arguments))
     print_error("warning: the LiteFS flag " + flag + " has no effect; remove it");
-  std::vector<std::string> application;
-  // For other commands, "--" ends the options, so that a name can begin with a dash.
-  const bool runs = !arguments.empty() && (arguments.front() == "mount" || arguments.front() == "run" ||
-                                           arguments.front() == "doctor" || arguments.front() == "init");
-  if (const auto dashes = std::find(arguments.begin(), arguments.end(), "--");
-      runs && dashes != arguments.end()) {
-    application.assign(dashes + 1, arguments.end());
-    arguments.erase(dashes, arguments.end());
+  if (!arguments.empty() && arguments.front() == "help") {
+    arguments.erase(arguments.begin());
+    arguments.emplace_back("--help");
   }
+  translate_former_names(arguments);
+  const std::vector<std::string> application = take_application(arguments);
 
   CLI::App app("Sluice: a replicated file system for SQLite", "sluice");
   app.require_subcommand(1);
   set_up_help(app);
   app.set_version_flag("--version", "sluice " SLUICE_VERSION, "print the version");
+  const auto add_group = [&app](const char* name, const char* help) -> CLI::App& {
+    return *app.add_subcommand(name, help)->require_subcommand(1);
+  };
+  CLI::App& cluster = add_group("cluster", "Set up a cluster, and change its primary or its members");
+  CLI::App& db = add_group("db", "Import, export, copy or check a database");
+  CLI::App& repair = add_group("repair", "Solve a rare problem; `sluice status` says when you need this");
   Command selected;
-  add_cluster_commands(app, application, selected);
-  add_mount_command(app, application, selected);
-  add_init_command(app, application, selected);
-  add_protect_commands(app, selected);
+  add_protect_commands(app, application, selected);
   add_volumes_commands(app, selected);
+  add_mount_command(app, application, selected);
   add_application_commands(app, selected);
   add_status_command(app, selected);
-  add_doctor_command(app, std::move(application), selected);
-  add_client_commands(app, selected);
+  add_doctor_command(app, application, selected);
   add_restore_commands(app, selected);
-  add_branch_command(app, selected);
-  add_backup_commands(app, selected);
-  add_cert_command(app, selected);
+  add_init_command(cluster, application, selected);
+  add_cert_command(cluster, selected);
+  add_cluster_commands(cluster, repair, application, selected);
+  add_backup_commands(app, repair, selected);
+  add_client_commands(app, db, repair, selected);
+  add_branch_command(db, selected);
   add_internal_commands(app, selected);
-  when_selected(app.add_subcommand("version", "Print the version"), selected, [] {
-    std::puts("sluice " SLUICE_VERSION);
-    return kExitOk;
-  });
   app.footer("`sluice COMMAND --help` describes a command.");  // last, or the commands would inherit it
-  if (!arguments.empty() && arguments.front() == "help") {
-    arguments.erase(arguments.begin());
-    arguments.emplace_back("--help");
-  }
-  std::reverse(arguments.begin(), arguments.end());  // CLI11 expects reverse order
+  std::reverse(arguments.begin(), arguments.end());            // CLI11 expects reverse order
   try {
     app.parse(arguments);
   } catch (const CLI::Success& e) {

@@ -69,7 +69,7 @@ void add_restore_commands(CLI::App& app, Command& selected) {
                    ->type_name("TXID")
                    ->check(check_backup_txid)
                    ->excludes(timestamp);
-  command->add_option("--point", a->point, "restore this point of `sluice point add`")
+  command->add_option("--point", a->point, "restore this point of `sluice backup point add`")
       ->type_name("NAME")
       ->excludes(timestamp, txid);
   auto* all =

@@ -250,7 +250,7 @@ Result<void> serve_until_exit(const VolumeArguments& a) {
 
 void add_volumes_commands(CLI::App& app, Command& selected) {
   CLI::App* const volumes = app.add_subcommand(
-      "volumes", "Give Docker and Podman volumes that are backed up, and follow their containers");
+      "volumes", "Give Docker and Podman volumes that are backed up, and move with their containers");
   volumes->require_subcommand(1);
   const auto a = std::make_shared<VolumeArguments>();
   const auto add = [&](const char* name, const char* help, auto run) {

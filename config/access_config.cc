@@ -26,7 +26,7 @@ const std::vector<ConfigKey>& access_keys() {
        "file with further tokens to accept, one per line: monitor|replica|member|admin TOKEN [PATTERN...]",
        set_text<&Config::secrets, &SecretFiles::access>},
       {"http.tls-cert", "--tls-cert", "FILE",
-       "this node's certificate, PEM; turns on mutual TLS (see `sluice cert`)",
+       "this node's certificate, PEM; turns on mutual TLS (see `sluice cluster cert`)",
        set_text<&Config::secrets, &SecretFiles::tls_certificate>},
       {"http.tls-key", "--tls-key", "FILE", "the certificate's private key, PEM",
        set_text<&Config::secrets, &SecretFiles::tls_key>},

@@ -111,13 +111,13 @@ const std::vector<LitefsKey>& litefs_keys() {
   constexpr std::string_view kUseBackupUrl =
       "remove the key, and set backup.url to s3://BUCKET/PREFIX or file:///DIRECTORY";
   static const std::vector<LitefsKey> keys = {
-      {"strict-verify", {"false"}, "use 'sluice verify' from a timer instead"},
+      {"strict-verify", {"false"}, "use 'sluice db check' from a timer instead"},
       {"data.compress", {"true"}, "change sets are always compressed; remove the key"},
       {"fuse.debug", {"false"}, "use log.debug"},
       {"http.snapshot-timeout", {"0", "0s"}, "snapshots have no time limit; remove the key"},
       {"log.timestamp", {}, ""},
       {"lease.reconnect-delay", {"1s"}, "replicas reconnect after 50 ms to 2 s; remove the key"},
-      {"lease.demote-delay", {"10s"}, "'sluice promote' hands over to another node; remove the key"},
+      {"lease.demote-delay", {"10s"}, "'sluice cluster promote' hands over to another node; remove the key"},
       {"lease.consul.lock-delay", {}, ""},  // Sluice uses no Consul session
       {"backup.type", {""}, kUseBackupUrl, true},
       {"backup.path", {""}, kUseBackupUrl},
@@ -389,7 +389,8 @@ const std::vector<ConfigKey>& node_keys() {
        "APP fails if it is not up this long after its start (default 0: no limit)",
        set_duration<&Config::start_timeout_ms>},
       {"runner-socket", "", "PATH",
-       "with run-on primary, the socket of the `sluice run --socket` that runs APP in another container",
+       "with run-on primary, the socket of the `sluice cluster run --socket` that runs APP in another "
+       "container",
        set_text<&Config::runner_socket>},
       {"heartbeat-url", "", "URL", "request this URL while all is well, and report lasting problems to it",
        set_text<&Config::alerts, &AlertConfig::heartbeat_url>},  // a mistake must not stop the application

@@ -182,8 +182,8 @@ bool is_plain_name(std::string_view text, std::size_t longest = 64);
 inline constexpr std::size_t kLongestInstanceName = 200;
 /// Appends ".service" unless `text` ends with that. Returns nullopt if it cannot name a systemd service.
 std::optional<std::string> parse_service(std::string text);
-/// The program that `argv` runs in the end. `sluice init` writes `setpriv OPTION... -- [env NAME=VALUE...]
-/// PROGRAM`.
+/// The program that `argv` runs in the end. `sluice cluster init` writes `setpriv OPTION... -- [env
+/// NAME=VALUE...] PROGRAM`.
 const std::string& program_of(const std::vector<std::string>& argv);
 /// Splits `text` at any of the `separators`, trims spaces, and drops empty items.
 std::vector<std::string> split_list(std::string_view text, std::string_view separators);

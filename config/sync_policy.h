@@ -46,8 +46,8 @@ struct SyncPolicy {
   std::optional<std::string> validate(bool elects) const;
 };
 
-/// A node's present policy: the configured one, with the mode from `sluice sync-mode` if the cluster has one.
-/// Thread-safe.
+/// A node's present policy: the configured one, with the mode from `sluice cluster sync-mode` if the cluster
+/// has one. Thread-safe.
 class SyncSettings {
  public:
   explicit SyncSettings(SyncPolicy configured) : configured_(std::move(configured)) {}

@@ -23,7 +23,7 @@ local: []                    # not replicated or backed up, such as [/log, cache
 
 http:
   addr: 127.0.0.1:20202      # API and replication; beyond loopback, TLS, a token or insecure is required
-  ## Mutual TLS; `sluice cert` creates the files. All node URLs then start with https://.
+  ## Mutual TLS; `sluice cluster cert` creates the files. All node URLs then start with https://.
   # tls-ca: /etc/sluice/ca.pem
   # tls-cert: /etc/sluice/node.pem
   # tls-key: /etc/sluice/node.key
@@ -83,7 +83,7 @@ backup:
   # follow: s3://my-bucket/prod      # be a read-only replica of this backup
   # follow-interval: 1s
   interval: 1s
-  ## The backup stores these five, and a replacement server adopts them. Shorter ones need `sluice point remove --expired`.
+  ## The backup stores these five, and a replacement server adopts them. Shorter ones need `sluice backup point remove --expired`.
   # retention: 7d            # for how long a point of every five minutes stays; 0 never deletes data
   # keep-daily: 30           # after that, one point a day for so many days
   # keep-weekly: 13

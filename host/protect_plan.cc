@@ -78,9 +78,10 @@ Result<Source> choose_source(const ProtectFacts& facts) {
         "backup's data instead, add its key with --backup-key-file; these files are then set aside",
         facts.directory, facts.backup_url));
   if (facts.has_files && facts.is_member)
-    return refused(facts.directory +
-                   " has files. To keep them, protect this server alone, and then run `sluice init --from`. "
-                   "Otherwise move them away");
+    return refused(
+        facts.directory +
+        " has files. To keep them, protect this server alone, and then run `sluice cluster init --from`. "
+        "Otherwise move them away");
   if (!facts.has_backup && facts.was_given_key)
     return refused(fmt::format(
         "there is no backup at {}; check the URL. To begin a new backup, leave out --backup-key-file",

@@ -1,4 +1,5 @@
-// The arguments from which `sluice init` and `sluice protect` write a node's configuration (decision 0040).
+// The arguments from which `sluice cluster init` and `sluice protect` write a node's configuration (decision
+// 0040).
 #pragma once
 
 #include <map>

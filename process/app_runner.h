@@ -1,5 +1,5 @@
-// Signals, child processes and the service manager, for the processes of `sluice mount` and `sluice run`. The
-// classes here are not thread-safe.
+// Signals, child processes and the service manager, for the processes of `sluice mount` and `sluice cluster
+// run`. The classes here are not thread-safe.
 #pragma once
 
 #include <sys/types.h>

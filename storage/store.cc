@@ -99,7 +99,7 @@ Error withheld_error() {
   return make_error(Errc::unavailable,
                     "this node became the primary without a complete copy or an intact backup, or its files "
                     "were changed while "
-                    "the node was stopped; see `sluice adopt` (docs/guides/troubleshooting.md, "
+                    "the node was stopped; see `sluice repair adopt` (docs/guides/troubleshooting.md, "
                     "\"An incomplete database\")");
 }
 

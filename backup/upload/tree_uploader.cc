@@ -150,7 +150,7 @@ Result<void> TreeUploader::check_may_continue(Adoption adoption) const {
   return make_error(
       Errc::position,
       fmt::format("the backup at {} has files that this node lacks, such as {} (as of {}); restore them, use "
-                  "another URL, or run `sluice backup take-over` to continue it with this node's files",
+                  "another URL, or run `sluice repair backup` to continue it with this node's files",
                   remote_.url(), lacking->first, format_utc(origin.time_ms)));
 }
 

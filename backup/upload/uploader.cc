@@ -276,7 +276,7 @@ Error Uploader::refuse_other_history(const DatabasePoint& point, storage::Relati
       Errc::position,
       fmt::format(
           "the backup at {} {} (as of {}). Choose one: use another URL, which drops nothing; restore the "
-          "backup, which drops {} of this node; or run `sluice backup take-over {}`, which drops {}. Servers "
+          "backup, which drops {} of this node; or run `sluice repair backup {}`, which drops {}. Servers "
           "that overlap in a deploy need --ephemeral",
           archive_.url(), cause, format_utc(point.timestamp_ms), describe_own_commits(), database_->name(),
           theirs));
@@ -296,8 +296,8 @@ Result<void> Uploader::refuse_unrestorable() const {
   if (!was_unrestorable) return {};
   return make_error(
       Errc::corrupt,
-      fmt::format("{} has the damaged backup that the recovery could not restore; run `sluice backup "
-                  "take-over {}` to continue it with this node's content",
+      fmt::format("{} has the damaged backup that the recovery could not restore; run `sluice repair "
+                  "backup {}` to continue it with this node's content",
                   archive_.url(), database_->name()));
 }
 

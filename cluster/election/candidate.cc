@@ -42,7 +42,7 @@ Result<void> Candidate::campaign() {
   if (!starts_over && !plan.enough) {
     const std::string remedy =
         untrusted_url_.empty()
-            ? "start the missing nodes, or accept data loss with `sluice promote --force`"
+            ? "start the missing nodes, or accept data loss with `sluice cluster promote --force`"
             : untrusted_url_ +
                   " runs, but its certificate is not valid for that URL; run `sluice doctor` there";
     if (!ctx_.forced()) return make_error(Errc::position, plan.waits_for + "; " + remedy);
@@ -226,7 +226,7 @@ Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vect
       silent.push_back(members[i]);
     } else if (promises[i]->id == ctx_.node_id() && promises[i]->url != ctx_.options.self.url &&
                ctx_.membership.record().lists(promises[i]->id, promises[i]->url)) {
-      return make_error(Errc::position, "this node runs on a clone of the volume of " + promises[i]->url +
+      return make_error(Errc::position, "this node runs on a clone of the disk of " + promises[i]->url +
                                             "; it joins as a new member once there is a primary");
     } else if (seen.insert(promises[i]->id).second) {  // one node may have several addresses
       const Member* known = ctx_.membership.record().find(promises[i]->id);

@@ -20,7 +20,8 @@ struct Record {
   NodeId primary{};             ///< the last node that began an epoch; 0 once it has stepped down
   QuorumRules rules{};          ///< the weakest `sync` settings that an existing commit has had
   std::vector<NodeId> forgotten{};  ///< the last removed nodes; they join again only after a restart
-  std::optional<storage::SyncMode> sync_mode{};  ///< from `sluice sync-mode`, for the following epochs
+  std::optional<storage::SyncMode>
+      sync_mode{};  ///< from `sluice cluster sync-mode`, for the following epochs
   /// Until there are members: the URLs of candidates that have data. The first election waits for them.
   std::set<std::string> nodes_with_data{};
   Epoch last_begun{};  ///< the latest epoch whose candidate has won; it may have made commits
@@ -37,7 +38,7 @@ struct Record {
 
 inline constexpr const char* kNotAMember =
     "this node's disk is new or a copy, and may lack the cluster's data; start a member, or accept data loss "
-    "with `sluice promote --force`";
+    "with `sluice cluster promote --force`";
 
 /// 16 hex digits, or empty if the lineage has no cluster.
 std::string cluster_id_of(const storage::Lineage& lineage);

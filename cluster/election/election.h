@@ -167,8 +167,8 @@ class Election {
   /// once it holds for the earlier commits too. Errc::busy: too few members are up to date for it. After
   /// Errc::deadline the change may still complete. Also Errc::read_only.
   virtual Result<void> set_sync_mode(storage::SyncMode mode, MonotonicTime deadline) = 0;
-  /// Implements `sluice promote --force`: the node acquires the free lease even if too few members respond,
-  /// which can lose commits. Returns before the promotion; see status(). A primary without a quorum
+  /// Implements `sluice cluster promote --force`: the node acquires the free lease even if too few members
+  /// respond, which can lose commits. Returns before the promotion; see status(). A primary without a quorum
   /// steps down first. Errc::busy: another node holds the lease.
   virtual Result<void> force(MonotonicTime deadline) = 0;
 };

@@ -80,7 +80,7 @@ struct ElectionContext {
   MonotonicTime retry_at{};
   std::string campaign_error;         ///< of this node's last campaign, until the cluster has had a primary
   MonotonicTime stands_back_until{};  ///< no candidacy before then, unless it is forced or handed over
-  MonotonicTime forced_until{};       ///< when `sluice promote --force` expires
+  MonotonicTime forced_until{};       ///< when `sluice cluster promote --force` expires
   std::string failed_source;          ///< the URL of the member whose data the last campaign could not fetch
   /// No quorum connected during this node's last epoch, and no candidate has reached the node since.
   bool may_be_unreachable = false;

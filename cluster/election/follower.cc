@@ -75,7 +75,7 @@ std::optional<MonotonicTime> Follower::keep_following() {
   reset_timer();
   const bool is_forgotten = std::ranges::count(ctx_.membership.record().forgotten, ctx_.node_id()) != 0;
   ctx_.publish(ElectionState::following, epoch(),
-               is_forgotten ? "`sluice forget` has removed this node from the members; stop it"
+               is_forgotten ? "`sluice cluster forget` has removed this node from the members; stop it"
                             : obstacle_to_leading());
   if (!lost_at_) return std::max(refresh_at_, ctx_.after(ctx_.options.retry));
   // The members lose a dead primary at about the same time. If they have not, this node's link is at fault.

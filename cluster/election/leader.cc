@@ -335,8 +335,9 @@ Result<std::vector<Member>> Leader::find_up_to_date(const std::string& node,
     if (member.in_sync && ctx_.membership.record().lists(member.id, member.url))
       found.push_back(member);
     else if (std::ranges::count(ctx_.membership.record().forgotten, member.id) != 0)
-      obstacle = make_error(Errc::not_found,
-                            "`sluice forget` has removed that node; restart it, so that it joins again");
+      obstacle =
+          make_error(Errc::not_found,
+                     "`sluice cluster forget` has removed that node; restart it, so that it joins again");
     else
       obstacle = make_error(Errc::busy, node + " is not up to date yet");
   }

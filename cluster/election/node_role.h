@@ -85,7 +85,7 @@ struct PeerState {
   std::optional<Epoch> held{};      ///< the epoch of its lease, or 0; nullopt while it starts
   Epoch lost{};                     ///< the epoch of the primary that it has lost, or 0 (decision 0026)
   Duration uptime{};                ///< of its process
-  bool started_removed = false;     ///< its process began after `sluice forget` had removed it
+  bool started_removed = false;     ///< its process began after `sluice cluster forget` had removed it
   bool can_run_application = true;  ///< ApplicationHealth::good
   bool can_back_up = true;          ///< it has no BackupAccess::problem
 };
@@ -127,7 +127,7 @@ class NodeRole {
   virtual QuorumRules rules() const = 0;
   /// The highest number of members that one of those settings names.
   virtual unsigned most_copies() const { return rules().copies; }
-  /// The mode that replaces the node's `sync` setting, if `sluice sync-mode` has chosen one.
+  /// The mode that replaces the node's `sync` setting, if `sluice cluster sync-mode` has chosen one.
   virtual std::optional<storage::SyncMode> sync_mode() const = 0;
   /// The node must not be the primary.
   virtual void set_sync_mode(storage::SyncMode mode) = 0;

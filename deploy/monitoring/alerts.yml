@@ -89,19 +89,19 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} waits for disk space"
-          description: "Free space or enlarge the volume."
+          description: "Free space or enlarge the disk."
       - alert: SluiceDamagedPages
         expr: sluice_scrub_bad_pages > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.db }} on {{ $labels.instance }} has damaged pages"
-          description: "Run sluice verify on this node, with --repair on a replica."
+          description: "Run sluice db check on this node, with --repair on a replica."
       - alert: SluiceDivergedTransactions
         expr: sluice_diverged > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has transactions that the cluster lacks"
-          description: "Run sluice diverged list on this node."
+          description: "Run sluice repair diverged list on this node."
       - alert: SluiceBackupFailing
         expr: sluice_backup_failing > 0 or sluice_backup_lag_seconds > 300
         for: 5m

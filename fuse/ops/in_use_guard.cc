@@ -63,7 +63,7 @@ void InUseGuard::await_close(Request request, std::string action, Obstacle obsta
         if (becomes_false([&] { return !(database = find()).empty(); })) return again(std::move(*parked));
         if (MutexLock lock(mutex_); refusals_.admits(what))
           LOG_WARN(
-              "refused {}, because a program has {} open. To replace a database, use `sluice import "
+              "refused {}, because a program has {} open. To replace a database, use `sluice db import "
               "--replace`. "
               "To shrink its WAL, use `PRAGMA wal_checkpoint(TRUNCATE)`. To move its directory, stop the "
               "program",

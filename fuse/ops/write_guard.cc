@@ -18,7 +18,8 @@ int WriteGuard::run(const Op& op, FunctionRef<int()> perform) {
   const bool ends_commit = op.file == FileKind::wal && ends_forwarded_commit(op);
   if (const int err = refuse(op)) {
     if (op.file == FileKind::database && (op.write_only || op.by_path))
-      LOG_WARN("{}: you cannot copy a database into a replica; use `sluice import` on the primary", op.path);
+      LOG_WARN("{}: you cannot copy a database into a replica; use `sluice db import` on the primary",
+               op.path);
     return err;
   }
   if (op.kind == OpKind::write && op.file == FileKind::wal && !forwarded) return EROFS;

@@ -35,7 +35,7 @@ Result<void> RequestBody::write_tail(std::uint64_t offset, std::uint64_t spooled
   if (::fstatvfs(file_->fd(), &disk) != 0) return errno_error("statvfs " + spool_.directory, errno);
   if (spooled_bytes > std::uint64_t{disk.f_bavail} * disk.f_frsize)
     return make_error(Errc::no_space, "uploads take half of the free space for " + spool_.directory +
-                                          "; set --proxy-max-body, or enlarge the volume");
+                                          "; set --proxy-max-body, or enlarge the disk");
   return file_->write_at(offset, as_bytes(tail_));
 }
 

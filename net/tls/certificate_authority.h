@@ -1,4 +1,4 @@
-// Issues X.509 certificates (RFC 5280) with ECDSA P-256 keys, for `sluice cert`. Thread-safe.
+// Issues X.509 certificates (RFC 5280) with ECDSA P-256 keys, for `sluice cluster cert`. Thread-safe.
 #pragma once
 
 #include <string>

@@ -44,7 +44,7 @@ Certificate describe(const X509& x509) {
 std::string explain_verification(long result) {
   switch (result) {
     case X509_V_ERR_CERT_HAS_EXPIRED:
-      return "has expired, or its authority has; issue a new one (`sluice cert`)";
+      return "has expired, or its authority has; issue a new one (`sluice cluster cert`)";
     case X509_V_ERR_CERT_NOT_YET_VALID:
       return "is not valid yet; check the clocks";
     case X509_V_ERR_HOSTNAME_MISMATCH:

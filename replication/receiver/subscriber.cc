@@ -216,10 +216,10 @@ void SubscriberImpl::session_greeting(Hello& hello) {
 // This node has the better copy, so it serves its applications and its own replicas as if it had caught up.
 void SubscriberImpl::refuse_upstream(const Error& error) {
   if (trust_ != Trust::force_pending) trust_ = Trust::refused;
-  const std::string refusal =
-      error.message +
-      ". This replica keeps its data. Correct the primary, or run `sluice follow --force` on this replica to "
-      "take the primary's data and move its own to lost+found";
+  const std::string refusal = error.message +
+                              ". This replica keeps its data. Correct the primary, or run `sluice repair "
+                              "rejoin --force` on this replica to "
+                              "take the primary's data and move its own to lost+found";
   std::int64_t newest_ms = 0;
   for (const auto& database : options_.store->list())
     newest_ms = std::max(newest_ms, database->timestamp_ms());

@@ -310,7 +310,7 @@ bool ReplicaSession::is_clone_of(const ReplicaSession& other) const {
 
 void ReplicaSession::refuse_clone() {
   refuse(WireError::duplicate_id,
-         fmt::format("another running node has the id {}, so the replica runs on a cloned volume",
+         fmt::format("another running node has the id {}, so the replica runs on a cloned disk",
                      to_hex(hello_.node_id.value())));
 }
 

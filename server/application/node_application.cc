@@ -205,7 +205,7 @@ std::string NodeApplication::why_down() const {
   using State = RunnerReport::State;
   if (has_lost_runner()) {
     return config_.runner_socket.empty() ? "the process sluice-runner does not answer"
-                                         : "no `sluice run` answers at " + config_.runner_socket;
+                                         : "no `sluice cluster run` answers at " + config_.runner_socket;
   }
   const bool is_started = !has_runner_ || report_.state == State::running;
   if (is_started && (proxy_ == nullptr || proxy_->is_application_listening())) return health_problem_;

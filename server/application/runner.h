@@ -1,7 +1,7 @@
 // The runner is the process that starts, restarts, stops and kills the application, as the node requests
 // (decision 0042). It does not depend on the node for killing, so it also does that when the node hangs or
 // has been killed. The supervisor starts it as `sluice internal-run`. In another container than the node's,
-// it is `sluice run --socket`.
+// it is `sluice cluster run --socket`.
 #pragma once
 
 #include <string>

@@ -60,7 +60,8 @@ UniqueFd open_socket(const std::string& path, int (*attach)(int, const sockaddr*
 }  // namespace
 
 Result<UniqueFd> listen_for_node(const std::string& path) {
-  if (connect_to_runner(path)) return make_error(Errc::in_use, "another `sluice run` listens at " + path);
+  if (connect_to_runner(path))
+    return make_error(Errc::in_use, "another `sluice cluster run` listens at " + path);
   if (std::error_code ignored; std::filesystem::is_socket(path, ignored)) ::unlink(path.c_str());
   UniqueFd listener = open_socket(path, ::bind);
   if (!listener || ::listen(listener.get(), 1) != 0) return errno_error("listen at " + path, errno);

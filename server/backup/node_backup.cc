@@ -201,9 +201,10 @@ Result<bool> NodeBackup::catch_up_from(backup::CatchUp& source, storage::Replica
   const auto incomplete = [&source](const Error& error) {
     return make_error(
         Errc::unavailable,
-        fmt::format("this node must not lead without all of {}: {}. If that cannot be repaired, "
-                    "`sluice promote --force` leads with what this node has, and loses every later commit",
-                    source.url(), error.message));
+        fmt::format(
+            "this node must not lead without all of {}: {}. If that cannot be repaired, "
+            "`sluice cluster promote --force` leads with what this node has, and loses every later commit",
+            source.url(), error.message));
   };
   bool changed = false;
   bool has_installed_all = true;

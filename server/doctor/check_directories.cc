@@ -121,13 +121,13 @@ Finding check_file_system(const std::string& directory) {
   if (const auto unsuitable = kUnsuitable.find(static_cast<std::uint32_t>(found.f_type));
       unsuitable != kUnsuitable.end())
     return {Level::warning, "file system",
-            fmt::format("the data directory is {}; use a volume with a local file system such as ext4",
+            fmt::format("the data directory is {}; use a disk with a local file system such as ext4",
                         unsuitable->second)};
   constexpr double kLittleSpace = 1 << 30;  // the default limit of one change log
   const double free = static_cast<double>(found.f_bavail) * static_cast<double>(found.f_bsize);
   if (free >= kLittleSpace) return {Level::ok, "file system", human_bytes(free) + " free"};
   return {Level::warning, "file system",
-          "only " + human_bytes(free) + " free; enlarge the volume, or lower --retention-bytes"};
+          "only " + human_bytes(free) + " free; enlarge the disk, or lower --retention-bytes"};
 }
 
 bool is_running(const Config& config) {

@@ -42,7 +42,8 @@ Finding check_secrets(const Config& config, const Secrets& secrets) {
   const auto listen = net::parse_host_port(config.listen);
   if (listen && listen->loopback()) return {Level::ok, "security", "the node listens only on loopback"};
   return {Level::warning, "security",
-          "without TLS, data crosses the network unencrypted; use a private network, or `sluice cert` and "
+          "without TLS, data crosses the network unencrypted; use a private network, or `sluice cluster "
+          "cert` and "
           "--tls-cert"};
 }
 

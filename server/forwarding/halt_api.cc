@@ -18,7 +18,7 @@ Result<net::ServerResponse> halt_request(HaltApi* halts, const net::ServerReques
   if (halts == nullptr)
     return make_error(Errc::invalid_argument,
                       "a halt needs write forwarding; start the nodes with --replica-writes forward, or run "
-                      "the program on the primary (`sluice run --promote`)");
+                      "the program on the primary (`sluice cluster run --promote`)");
   net::ServerResponse response;
   response.body = "{\"status\":\"ok\"}\n";
   if (request.method == "DELETE") {

@@ -1,4 +1,4 @@
-// The HTTP API through which `sluice run --halt` makes a node keep a write token (decision 0023):
+// The HTTP API through which `sluice cluster run --halt` makes a node keep a write token (decision 0023):
 //   POST   /v1/halt?database=NAME          begin
 //   POST   /v1/halt?database=NAME&id=ID    renew for another ttl_ms
 //   DELETE /v1/halt?database=NAME&id=ID    end

@@ -7,8 +7,8 @@
 
 namespace sluice::server {
 
-/// The halts of a node: tokens that it keeps for `sluice run --halt`, as long as that command renews them.
-/// Thread-safe.
+/// The halts of a node: tokens that it keeps for `sluice cluster run --halt`, as long as that command renews
+/// them. Thread-safe.
 class Halts final : public HaltApi {
  public:
   using Position = std::function<Pos(const std::string& database)>;

@@ -74,7 +74,8 @@ void add_silent_peer(ClusterStatus& all, const std::string& url, const Error& er
       problem.severity = Severity::error;
       problem.message = "the node is unreachable: " + error.message;
       problem.remedy = "start it, or check the network";
-      if (node.is_member) problem.remedy += "; if it is gone for good, run `sluice forget " + node.id + "`";
+      if (node.is_member)
+        problem.remedy += "; if it is gone for good, run `sluice cluster forget " + node.id + "`";
     }
     all.problems.push_back(std::move(problem));
   }
@@ -94,7 +95,7 @@ void add_cluster_problems(ClusterStatus& all) {
   for (const ClusterNode& node : all.nodes) {
     if (expects_one_instance && node.run_on == "all")
       all.problems.push_back({ProblemKind::configuration, Severity::error,
-                              "the node has `run-on: all` while others have `primary`, so several instances "
+                              "the node has `run-on: all` while others have `primary`, so several copies "
                               "of the application can run",
                               "give all nodes the same setting, and restart those that you change", node.id});
     if (node.state == NodeState::disconnected && !node.upstream_id.empty())

@@ -151,10 +151,10 @@ std::optional<Problem> NodeProbe::probe_disk() const {
                  is_full ? Severity::error : Severity::warning,
                  fmt::format("{} is {}full: {} are free", directory, is_full ? "" : "nearly ",
                              human_bytes(static_cast<double>(free_bytes))),
-                 "free space or enlarge the volume; the node then resumes"};
+                 "free space or enlarge the disk; the node then resumes"};
 }
 
-// The user is known for a service, and for the command that `sluice init` writes.
+// The user is known for a service, and for the command that `sluice cluster init` writes.
 std::optional<Problem> NodeProbe::probe_access() const {
   std::optional<FileUser> user;
   if (!config_.services.empty())

@@ -68,10 +68,10 @@ void add_database_problems(ProblemList& list, const NodeStatus& status) {
   list.add_each(Kind::database, all, error, "databases are not replicated", "",
                 [](Database d) { return message_if_any(d, "is not replicated", d.not_replicated); });
   list.add_each(Kind::disk, all, error, "databases wait for space",
-                "free space or enlarge the volume; the node then resumes",
+                "free space or enlarge the disk; the node then resumes",
                 [](Database d) { return message_if_any(d, "is WAITING for space on the disk", d.waiting); });
   list.add_each(Kind::database, all, error, "databases have damaged pages",
-                "run `sluice verify` on that node, with --repair on a replica", [](Database d) {
+                "run `sluice db check` on that node, with --repair on a replica", [](Database d) {
                   if (!d.scrub || d.scrub->bad_pages == 0) return std::string();
                   return fmt::format("{}: the last scrub found {} damaged pages", d.name, d.scrub->bad_pages);
                 });
@@ -91,12 +91,13 @@ void add_database_problems(ProblemList& list, const NodeStatus& status) {
     list.add(Kind::discarded_changes, warning, "lost+found has files that the cluster lacks",
              "inspect lost+found/files in that node's data directory, and then remove it");
   // The remedy omits the name, which an application has chosen and an operator could paste into a shell.
-  list.add_each(
-      Kind::discarded_changes, status.diverged, warning, "divergences are in lost+found",
-      "run `sluice diverged list` and `sluice diverged show` on that node", [](const storage::Diverged& d) {
-        return fmt::format("{}: lost+found has {} change set{} that the cluster {}", d.database,
-                           d.change_sets, d.change_sets == 1 ? "" : "s", d.ancestor ? "lacks" : "may lack");
-      });
+  list.add_each(Kind::discarded_changes, status.diverged, warning, "divergences are in lost+found",
+                "run `sluice repair diverged list` and `sluice repair diverged show` on that node",
+                [](const storage::Diverged& d) {
+                  return fmt::format("{}: lost+found has {} change set{} that the cluster {}", d.database,
+                                     d.change_sets, d.change_sets == 1 ? "" : "s",
+                                     d.ancestor ? "lacks" : "may lack");
+                });
 }
 
 // The cluster record has only the replica's id, or only its address.
@@ -152,10 +153,11 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
   const std::size_t members = status.election ? status.election->members.size() : 1;
   if (const auto& mode = status.cluster_sync;
       mode && mode->copies_of(members) < status.configured_sync.copies_of(members))
-    list.add(Kind::configuration, Severity::warning,
-             fmt::format("this node has the setting `sync: {}`, but the cluster's sync mode is {}",
-                         to_string(status.configured_sync), to_string(*mode)),
-             "run `sluice sync-mode " + to_string(status.configured_sync) + "`, or change the setting");
+    list.add(
+        Kind::configuration, Severity::warning,
+        fmt::format("this node has the setting `sync: {}`, but the cluster's sync mode is {}",
+                    to_string(status.configured_sync), to_string(*mode)),
+        "run `sluice cluster sync-mode " + to_string(status.configured_sync) + "`, or change the setting");
   if (status.follower && !status.follower->stale.empty())
     list.add(Kind::replication, Severity::error, "the follower is " + status.not_ready_reason(),
              "it keeps trying, and serves its old data");
@@ -186,7 +188,7 @@ void add_election_problems(ProblemList& list, const cluster::ElectionStatus& ele
   if (election.disk.state != cluster::DiskHealth::State::healthy && !list.has(Kind::disk))
     list.add(Kind::disk, Severity::error, election.disk.problem,
              election.disk.state == cluster::DiskHealth::State::full
-                 ? "free space or enlarge the volume; the node then resumes"
+                 ? "free space or enlarge the disk; the node then resumes"
                  : "check the kernel log, and repair or replace the disk");
   if (!election.store_error.empty())
     list.add(Kind::election, Severity::error, "the lease store is NOT available: " + election.store_error,
@@ -231,7 +233,7 @@ void add_application_problems(ProblemList& list, const ApplicationStatus& applic
   else if (application.state == standby && !application.cause.empty())
     list.add(Kind::application, Severity::warning,
              "the application failed when this node was last the primary: " + cause,
-             "fix the cause; then restart this node, or try again with `sluice promote`");
+             "fix the cause; then restart this node, or try again with `sluice cluster promote`");
   else if (application.state == running && status.proxy && !status.proxy->application_failure.empty())
     list.add(Kind::application, Severity::error,
              "the application does not answer the proxy: " + status.proxy->application_failure,
@@ -266,13 +268,15 @@ void add_backup_problems(ProblemList& list, const backup::BackupStatus& backup) 
   if (!lost.empty())
     list.add(Kind::restore_points_lost, Severity::warning,
              fmt::format("in the backup at {}, {}", backup.url, lost),
-             "find out what removes or changes objects there; `sluice point remove` gives a named point up");
+             "find out what removes or changes objects there; `sluice backup point remove` gives a named "
+             "point up");
   if (backup.points_beyond_settings)
     list.add(Kind::configuration, Severity::warning,
              fmt::format("the backup at {} keeps more than this node's settings, which would remove {} "
                          "restore point(s) now",
                          backup.url, *backup.points_beyond_settings),
-             "confirm the shorter retention with `sluice point remove --expired`, or remove those settings");
+             "confirm the shorter retention with `sluice backup point remove --expired`, or remove those "
+             "settings");
   if (backup.failing.empty() && backup.is_behind)
     list.add(Kind::backup_behind, Severity::warning,
              fmt::format("the backup to {} is {} s behind", backup.url, backup.lag_ms / 1000),
@@ -307,7 +311,7 @@ std::vector<Problem> find_problems(const NodeStatus& status, std::int64_t now_ms
       expires && *expires - now_ms < kCertificateNotice_ms)
     list.add(Kind::certificate, *expires < now_ms ? Severity::error : Severity::warning,
              "the node's certificate is valid only until " + format_utc(*expires),
-             "replace its files, for example with `sluice cert --force`; the node reloads them");
+             "replace its files, for example with `sluice cluster cert --force`; the node reloads them");
   if (const auto& host = status.host_missing_from_certificate)
     list.add(Kind::certificate, Severity::error,
              "the node's certificate lacks the advertised host " + *host +

@@ -338,8 +338,8 @@ Result<void> Elector::promote(const std::string& node, bool force, bool passed_o
     if (names_self) return force_election(*election_);
     for (const cluster::Member& member : known.members)
       if (cluster::has_name(member, node)) return pass_on(member.url, "/v1/promote?force=1");
-    return make_error(Errc::not_found,
-                      "the cluster has no member " + node + "; run `sluice promote --force` on that node");
+    return make_error(Errc::not_found, "the cluster has no member " + node +
+                                           "; run `sluice cluster promote --force` on that node");
   }
   if (known.state == cluster::ElectionState::leading && node == to_hex(self.id.value())) return {};
   if (roles_.primary() != nullptr) {

@@ -48,7 +48,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   /// Handles POST /v1/leave. If commits will have no quorum without `member`, it first stops an application
   /// that runs only on the primary.
   void release_member(NodeId member) override EXCLUDES(leaving_mutex_);
-  /// Implements `sluice promote --other`. Errc::busy if no other member can run the application.
+  /// Implements `sluice cluster promote --other`. Errc::busy if no other member can run the application.
   Result<void> hand_over_to_other() override;
   /// Call after a reload of the secrets, with which a lease in a bucket is signed. Does not block.
   void secrets_changed() { election_->rewrite_record(); }
@@ -58,7 +58,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   cluster::ElectionStatus status() const { return election_->status(); }
   /// Removes `node` from the cluster (cluster::Election::forget). A replica forwards this to the primary.
   Result<void> forget(const std::string& node, bool passed_on) override;
-  /// Implements `sluice sync-mode` (cluster::Election::set_sync_mode). A replica forwards this to the
+  /// Implements `sluice cluster sync-mode` (cluster::Election::set_sync_mode). A replica forwards this to the
   /// primary. Errc::busy if prepare_sync_mode() fails on a member.
   Result<void> change_sync_mode(SyncMode mode, bool passed_on) override;
   /// Makes later connections able to wait for a quorum. Errc::busy while earlier ones cannot.

@@ -75,10 +75,11 @@ struct NodeStatus {
   std::string response_error;        ///< primary: see CommitConfirmer::error()
   bool holds_responses = false;      ///< primary: the responses wait instead of the commits
   storage::SyncMode configured_sync;
-  std::optional<storage::SyncMode> cluster_sync;       ///< from `sluice sync-mode`; replaces configured_sync
-  std::string sync;                                    ///< primary: SyncPolicy::mode
-  std::uint64_t waiting_commits = 0;                   ///< primary: awaiting acknowledgements
-  std::uint64_t refused_commits = 0;                   ///< since the node started
+  std::optional<storage::SyncMode>
+      cluster_sync;                   ///< from `sluice cluster sync-mode`; replaces configured_sync
+  std::string sync;                   ///< primary: SyncPolicy::mode
+  std::uint64_t waiting_commits = 0;  ///< primary: awaiting acknowledgements
+  std::uint64_t refused_commits = 0;  ///< since the node started
   std::map<std::string, std::uint64_t> fuse_requests;  ///< by opcode
   std::vector<storage::Diverged> diverged;             ///< reports of losses in lost+found
   std::map<std::string, std::uint64_t> capture;        ///< primary: storage/capture/counters.h, by name

@@ -23,7 +23,7 @@ Error needs_journal() {
   return make_error(Errc::io,
                     "its commits have to be acknowledged by other nodes (sync), which needs a "
                     "journal on disk: use journal_mode WAL, DELETE, TRUNCATE or PERSIST. To copy a "
-                    "database into the mount, use cp, mv or `sluice import`");
+                    "database into the mount, use cp, mv or `sluice db import`");
 }
 
 }  // namespace

@@ -116,7 +116,7 @@ void LeftoverWal::prepare_copy() {
   has_failed_copy_ = (copied.has_error() || was_skipped) && is_only_used_by_node();
   if (copied.has_value() || monotonic_now() < next_warning_) return;
   next_warning_ = monotonic_now() + std::chrono::minutes(10);
-  LOG_WARN("{}: a copy of this file without its -wal may lack recent commits ({}); use `sluice export`",
+  LOG_WARN("{}: a copy of this file without its -wal may lack recent commits ({}); use `sluice db export`",
            pipeline_.name(), copied.error().message);
 }
 

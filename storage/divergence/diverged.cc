@@ -381,7 +381,8 @@ Result<Diverged> LostAndFound::find(const std::string& database, const std::stri
     if (report.id == id) return report;
   return make_error(
       Errc::not_found,
-      fmt::format("database '{}' has no divergence report '{}'; see `sluice diverged list`", database, id));
+      fmt::format("database '{}' has no divergence report '{}'; see `sluice repair diverged list`", database,
+                  id));
 }
 
 }  // namespace sluice::storage

@@ -154,7 +154,7 @@ Result<void> keep(Store& store, Database& database, const std::optional<sqlite::
   TRY_ASSIGN(const Diverged kept, LostAndFound(store).keep(database, std::move(lost), &content));
   LOG_ERROR(
       "{}: clients committed here after the node had died, while it was a replica. The primary does not have "
-      "these commits; they are saved, see `sluice diverged show {} {}`",
+      "these commits; they are saved, see `sluice repair diverged show {} {}`",
       name, name, kept.id);
   return {};
 }

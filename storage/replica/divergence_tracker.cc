@@ -64,7 +64,7 @@ Result<void> DivergenceTracker::save_diverged() {
   }
   LOG_ERROR(
       "{}: {} change sets up to {} that the cluster {} in epoch {} are kept in lost+found; see `sluice "
-      "diverged show {} {}`",
+      "repair diverged show {} {}`",
       name_, kept.change_sets, mine.txid, kept.ancestor ? "does not have" : "may not have",
       history_.primary_epoch, name_, kept.id);
   return {};

@@ -316,7 +316,7 @@ class StoreReplica final : public Replica, private RenameCompleter {
     return make_error(Errc::unavailable,
                       name +
                           ": this node has no complete copy and cannot lead; start another member, or lead "
-                          "without it by `sluice promote --force`");
+                          "without it by `sluice cluster promote --force`");
   }
 
   Result<std::shared_ptr<LiveReplicaDatabase>> find(const std::string& name) {

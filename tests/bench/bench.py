@@ -41,7 +41,7 @@ def parse(arguments):
     parser.add_argument("--io", choices=("native", "plain", "auto"), default="", help="the I/O path of the nodes")
     parser.add_argument("--forward", action="store_true", help="run the nodes with --replica-writes forward")
     parser.add_argument("--init", nargs="?", const="primary", choices=["primary", "all", "single"],
-                        help="the target replica is what `sluice init` writes: a cluster with this run-on, or a single server; only for throughput")
+                        help="the target replica is what `sluice cluster init` writes: a cluster with this run-on, or a single server; only for throughput")
     parser.add_argument("--dir", default=os.environ.get("TMPDIR", "/tmp"), help="working directory on the file system to measure")
     parser.add_argument("--binary", default=os.path.join(REPOSITORY, "build", "release", "sluice"))
     parser.add_argument("--worker", help="path of bench_worker (default: in the binary's build directory)")

@@ -43,7 +43,7 @@ class ChecksumVfs(CompatCase):
         primary, replica = self.pair(["--replica-writes", "forward"])
         self.execute(primary.path("a.db"), "CREATE TABLE t(x); VACUUM")
         settled_position(primary, replica, "a.db")
-        self.sluice("run", "--url", replica.url, "--halt", "a.db", "--", PYTHON, "-I", "-c", WITH_CHECKSUMS,
+        self.sluice("cluster", "run", "--url", replica.url, "--halt", "a.db", "--", PYTHON, "-I", "-c", WITH_CHECKSUMS,
                     replica.path("a.db"), "INSERT INTO t VALUES(randomblob(20000)); INSERT INTO t VALUES(1)")
         for node in (primary, replica):
             node.verify("a.db")

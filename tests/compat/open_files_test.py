@@ -65,7 +65,7 @@ class OpenFilesTests:
             self.wait_until_whole()
         with open(self.root + "/ledger", encoding="ascii") as ledger:
             acknowledged = ledger.read()
-        self.sluice("backup", "sync", "--url", self.primary().url)
+        self.sluice("backup", "flush", "--url", self.primary().url)
         for node in self.nodes:
             node.kill()
         self.file("ledger", acknowledged)
@@ -146,7 +146,7 @@ os.execv(python, [python, program, f"{mount}/{len(rounds)}", f"{root}/round{len(
 
 
 class ChromaServer(ChromaIngest):
-    """The same with the files of `sluice init`: Chroma's server runs behind the proxy, and clients ingest and query through it."""
+    """The same with the files of `sluice cluster init`: Chroma's server runs behind the proxy, and clients ingest and query through it."""
 
     START = ChromaIngest.START.replace("mount, root = ", "mount, root, port = ").rpartition("os.execv")[0] + """
 open(f"{root}/round{len(rounds)}", "x").close()

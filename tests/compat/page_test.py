@@ -78,7 +78,7 @@ class Page(ClusterCase):
         node.command = ["sleep", "600"]
         node.start()
         first = add_rows(node.path("app.db"))
-        self.sluice("point", "add", "before-upgrade")
+        self.sluice("backup", "point", "add", "before-upgrade")
         with open(node.path("photo"), "wb") as photo:
             photo.write(b"photo")
         add_rows(node.path("app.db"))
@@ -100,7 +100,7 @@ class Page(ClusterCase):
         for version in "1.0", "<b>2.0":
             start_version(node, version)
             add_rows(node.path("app.db"))
-            self.sluice("backup", "sync")
+            self.sluice("backup", "flush")
         self.browser.get(node.url)
         self.wait_for("#timeline button", "Update of app.service from app=1.0 to app=<b>2.0")
         self.assertEqual(len(self.browser.find_elements(By.CSS_SELECTOR, "#timeline circle.update")), 1)

@@ -281,7 +281,7 @@ class UnmodifiedTestsWithFiles(UnmodifiedTests):
     def check_loss_of_every_disk(self):
         for node in self.nodes:
             self.kill_server(node.app)
-        self.sluice("backup", "sync", "--url", self.primary().url)
+        self.sluice("backup", "flush", "--url", self.primary().url)
         for node in (*self.replicas(), self.primary()):
             node.close()
             node.erase_data()

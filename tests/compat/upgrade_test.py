@@ -55,7 +55,7 @@ def notes_in(directory):
 
 
 class Machine(ClusterNode):
-    """A node with its own copy of the binary, and with the files that `sluice init` has written for `host`."""
+    """A node with its own copy of the binary, and with the files that `sluice cluster init` has written for `host`."""
 
     proxy_port = 8080
 
@@ -183,7 +183,7 @@ class OneServer(UpgradeCase):
         self.assertEqual(list(Path(node.data).glob("lost+found/*")), [])
 
         old_time, old_texts = next(iter(self.history.items()))
-        self.sluice("point", "add", "upgraded")
+        self.sluice("backup", "point", "add", "upgraded")
         self.sluice("undo", old_time)
         self.assertEqual(notes_in(node.mount), old_texts)
         self.sluice("undo", "upgraded")

@@ -134,7 +134,7 @@ class WebTests:
     def add_proxy_and_tls(self, node):
         node.proxy_port, node.app_port = free_port(), free_port()
         node.extra += ["--proxy-listen", f"127.0.0.1:{node.proxy_port}", "--proxy-target", f"127.0.0.1:{node.app_port}"]
-        self.sluice("cert", "--name", node.name, self.tls, node.host)
+        self.sluice("cluster", "cert", "--name", node.name, self.tls, node.host)
         node.use_tls(self.tls, node.name)
         self.nodes.append(node)
         return node

@@ -256,7 +256,7 @@ class Unprotect(Table):
 
 class Undo(Table):
     def prepare(self):
-        self.sh(self.protect_command() + "; sluice point add good")
+        self.sh(self.protect_command() + "; sluice backup point add good")
         self.wanted = self.state()
         self.write()
 
@@ -297,7 +297,7 @@ class AddPoint(Table):
         self.wanted = self.state()
 
     def command(self):
-        return "sluice point add good"
+        return "sluice backup point add good"
 
     def has_kept_promise(self):
         copy = f"rm -rf /root/copy; sluice restore --point good -o /root/copy >/dev/null; chmod a+x /root; {STATE.replace(DIRECTORY, '/root/copy')}"
@@ -357,7 +357,7 @@ class GrowIntoACluster(Table):
     needs_bucket = True
 
     def prepare(self):
-        self.sh(self.protect_command() + "; sluice init cluster node1 node2 node3 --from notes")
+        self.sh(self.protect_command() + "; sluice cluster init cluster node1 node2 node3 --from notes")
         self.wanted = self.state()
         for name in reversed(NODES):
             run(f"ssh root@node1 tar -C cluster/{name} -c . | ssh root@{name} 'mkdir -p -m 700 /etc/sluice/notes; tar -C /etc/sluice/notes -x'", cwd=WORKSTATION)
@@ -448,7 +448,7 @@ class StopAVolume(VolumeTable):
 
 class CloneAVolume(VolumeTable):
     def prepare(self):
-        self.sh("sluice backup sync --instance notes")
+        self.sh("sluice backup flush --instance notes")
 
     def command(self):
         return "docker volume create --driver sluice --opt from=notes copy; docker run --rm --network none -v copy:/data busybox ls /data"
@@ -461,7 +461,7 @@ class UndoAVolume(VolumeTable):
     needs_bucket = True  # the guide has the user stop the container first
 
     def prepare(self):
-        self.sh("sluice point add good --instance notes")
+        self.sh("sluice backup point add good --instance notes")
         self.write()
 
     def command(self):

@@ -95,7 +95,7 @@ class DistributionCase(unittest.TestCase):
 
     def check_status_and_undo(self):
         self.assertIn("1 database", self.sh("sluice status"))
-        self.sh("sluice point add before")
+        self.sh("sluice backup point add before")
         self.query("DELETE FROM notes")
         self.sh("sluice undo before")
         self.assertEqual(self.query("SELECT * FROM notes"), "42")
@@ -132,7 +132,7 @@ class DistributionCase(unittest.TestCase):
         return server
 
     def check_host_names_and_tls(self):
-        self.sh("""sluice cert certs store.test own-name; hostname own-name; rm -f /etc/resolv.conf; echo nameserver 127.0.0.1 >/etc/resolv.conf
+        self.sh("""sluice cluster cert certs store.test own-name; hostname own-name; rm -f /etc/resolv.conf; echo nameserver 127.0.0.1 >/etc/resolv.conf
                    test -e /usr/lib/ssl/openssl.cnf; rm -f /etc/ssl/certs/*""")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(self.root / "root/certs/node.pem", self.root / "root/certs/node.key")
@@ -150,7 +150,7 @@ class DistributionCase(unittest.TestCase):
         for path in AUTHORITIES:
             self.sh(f"rm -f {' '.join(AUTHORITIES)}; install -D certs/ca.pem {path}")
             self.assertIn("reached the store", ask(), path)
-        self.sh("sluice cert other other")
+        self.sh("sluice cluster cert other other")
         self.assertIn("certificate", ask("SSL_CERT_FILE=other/ca.pem"))
 
         self.sh("sed -i 's/^hosts:.*/hosts: files myhostname/' /etc/nsswitch.conf")
@@ -192,7 +192,7 @@ class Archive(DistributionCase):
     def test_installer(self):
         self.assertIn("2.31", self.sh("getconf GNU_LIBC_VERSION"))
         install = "tar -xf sluice-*.tar.gz && sluice/install"
-        self.sh(f"umask 077; {install}; runuser -u www-data sluice version")
+        self.sh(f"umask 077; {install}; runuser -u www-data sluice --version")
         self.check_users()
         self.check_host_names_and_tls()
         self.protect()

@@ -54,5 +54,5 @@ class Image(unittest.TestCase):
         status("replica")
         run("docker exec replica sluice upgrade")
         run("docker exec primary sqlite3 /srv/databases/app.db \"CREATE TABLE t(x); INSERT INTO t VALUES('replicated')\"")
-        wait_until(lambda: succeeds("docker exec replica sh -c 'sluice export --force --name app.db /app.db && grep replicated /app.db'"),
+        wait_until(lambda: succeeds("docker exec replica sh -c 'sluice db export --force --name app.db /app.db && grep replicated /app.db'"),
                    30, "the replica has the row", interval=0.2)

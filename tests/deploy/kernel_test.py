@@ -89,7 +89,7 @@ class Service(MachineCase):
         self.sh("sluice app stop notes")
         rows = self.stored()
         self.assertEqual(self.recorded() - undone - rows, set(), "commits are lost")
-        self.sh("sluice backup sync; rm -rf copy; sluice restore -o copy")
+        self.sh("sluice backup flush; rm -rf copy; sluice restore -o copy")
         self.assertEqual(self.stored("/root/copy"), rows)
         print(f"the mount and the backup have all {len(self.recorded() - undone)} recorded commits", flush=True)
         return rows
@@ -111,7 +111,7 @@ class Service(MachineCase):
         self.wait_for_commits()
         before = self.stop_and_check()
 
-        self.sh("sluice point add before; sluice app start notes")
+        self.sh("sluice backup point add before; sluice app start notes")
         self.wait_for_commits()
         self.sh("sluice app stop notes; sluice undo before; sluice app stop notes")
         self.assertEqual(self.stored(), before)

@@ -234,7 +234,7 @@ r.urlopen("https://127.0.0.1:20202/v1/status", context=ssl._create_unverified_co
         eventually(lambda: not os.path.exists(f"/var/lib/kubelet/pods/{uid}"), "the kubelet removes the pod's volumes", 60)
 
     def lose_one_volume(self):
-        run("kubectl exec notes-1 -c sluice -- sluice promote")
+        run("kubectl exec notes-1 -c sluice -- sluice cluster promote")
         volume = get("pvc/data-notes-1")["spec"]["volumeName"]
         self.follow("What happens in a failure")
         eventually(lambda: "notes-1" in pods() and is_ready(pods()["notes-1"]), "the new pod is ready")
@@ -242,7 +242,7 @@ r.urlopen("https://127.0.0.1:20202/v1/status", context=ssl._create_unverified_co
 
     def lose_all_volumes(self):
         self.writer.stop()
-        run(f"kubectl exec {primary()} -c sluice -- sluice backup sync")
+        run(f"kubectl exec {primary()} -c sluice -- sluice backup flush")
         self.assertIn("is encrypted", attempt('sluice restore --all -o restored "$BACKUP_URL"', cwd=self.top)[1])
         volumes = {claim["spec"]["volumeName"] for claim in get("pvc")["items"]}
         run("kubectl delete pvc --all --wait=false; kubectl delete pods --all")
@@ -292,7 +292,7 @@ class SingleInstance(unittest.TestCase):
         eventually(lambda: "\nNo problems" in run(f"kubectl exec {self.primary()} -c sluice -- sluice status"), "no problem remains", 30)
 
     def hand_off(self):
-        run(f"kubectl exec {next(name for name in pods() if name != self.primary())} -c sluice -- sluice promote")
+        run(f"kubectl exec {next(name for name in pods() if name != self.primary())} -c sluice -- sluice cluster promote")
 
     def upgrade(self, setting="podAnnotations.upgrade=first"):
         run(f"helm upgrade pocketbase deploy/helm/sluice --values pocketbase.yaml --set {setting}; kubectl rollout status statefulset/pocketbase",
@@ -304,9 +304,9 @@ class SingleInstance(unittest.TestCase):
     def mistype_image(self):
         """The rollout stops at the first pod, which must not be chosen as the next primary."""
         run("helm upgrade pocketbase deploy/helm/sluice --values pocketbase.yaml --set app.image=typo,app.imagePullPolicy=Never", cwd=self.top)
-        eventually(lambda: "no `sluice run` answers" in attempt("kubectl exec pocketbase-0 -c sluice -- sluice status")[1], "the status names the pod")
+        eventually(lambda: "no `sluice cluster run` answers" in attempt("kubectl exec pocketbase-0 -c sluice -- sluice status")[1], "the status names the pod")
         for _ in range(3):
-            eventually(lambda: attempt(f"kubectl exec {self.primary()} -c sluice -- sluice promote --other")[0] == 0, "a handoff", 30)
+            eventually(lambda: attempt(f"kubectl exec {self.primary()} -c sluice -- sluice cluster promote --other")[0] == 0, "a handoff", 30)
             count = len(self.writer.acknowledged)
             eventually(lambda count=count: len(self.writer.acknowledged) >= count + 10, "writes succeed")
             self.assertNotEqual(self.primary(), "pocketbase-2")
@@ -420,7 +420,7 @@ class ChartWithoutOptions(unittest.TestCase):
                 {kubectl} create secret generic own --from-literal token=0123456789abcdef0123456789
                 helm install --namespace other plain {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(values)}'
                 {kubectl} rollout status statefulset/plain
-                {kubectl} exec plain-0 -c sluice -- sluice promote
+                {kubectl} exec plain-0 -c sluice -- sluice cluster promote
                 {kubectl} exec plain-0 -- python3 -m django migrate""", seconds=300)
         service = get("--namespace other service/plain-primary")["spec"]["clusterIP"]
         replica = get("--namespace other pod/plain-1")["status"]["podIP"]
@@ -430,7 +430,7 @@ class ChartWithoutOptions(unittest.TestCase):
 
         eventually(write, "the first primary accepts a write", 30)
         eventually(lambda: isinstance(request(f"http://{replica}:8000/notes/1"), dict), "the replica has the note", 30)
-        run(f"{kubectl} exec plain-1 -c sluice -- sluice promote")
+        run(f"{kubectl} exec plain-1 -c sluice -- sluice cluster promote")
         eventually(write, "the new primary accepts a write", 30)
         self.assertEqual(get("--namespace other endpointslice/plain-primary")["endpoints"][0]["addresses"], [replica])
         self.assertNotIn("Worker exiting", run(f"{kubectl} logs plain-1"))
@@ -441,12 +441,12 @@ class ChartWithoutOptions(unittest.TestCase):
         run(f"""kubectl create namespace forward; kubectl label namespace forward {RESTRICTED}
                 helm install --namespace forward any {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(self.VALUES)}'
                 {kubectl} rollout status statefulset/any
-                {kubectl} exec any-0 -c sluice -- sluice promote
+                {kubectl} exec any-0 -c sluice -- sluice cluster promote
                 {kubectl} exec any-1 -- python3 -m django migrate""", seconds=300)
         urls = [f"http://{get(f'--namespace forward pod/any-{number}')['status']['podIP']}:8000/notes" for number in range(2)]
         for url in urls:
             eventually(lambda url=url: isinstance(request(url, b"text=first", seconds=5), dict), "the application has started", 30)
-        run(f"{kubectl} exec any-1 -c sluice -- sluice promote")
+        run(f"{kubectl} exec any-1 -c sluice -- sluice cluster promote")
         first, second = (request(url, b"text=hello")["id"] for url in urls)
         self.assertEqual(second, first + 1)
         run("helm uninstall --namespace forward any --cascade foreground --wait=legacy")

@@ -67,7 +67,7 @@ class Package(unittest.TestCase):
 
     def test_completion_offers_commands_flags_and_values(self):
         self.assertEqual(complete("sluice mo"), ["mount"])
-        self.assertEqual(complete("sluice backup ta"), ["take-over"])
+        self.assertEqual(complete("sluice backup point re"), ["remove"])
         self.assertEqual(complete("sluice backup list --p"), ["--points"])
         self.assertEqual(complete("sluice mount --io ''"), ["native", "plain", "auto"])
         self.assertEqual(complete("sluice mount --data ''"), [])

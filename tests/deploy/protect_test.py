@@ -172,13 +172,13 @@ class TwoApplications(ProtectCase):
         self.wait_for_data("second", 2)
         self.sh("systemctl stop notes")  # Sluice leaves systemd's own commands alone
         self.wait_for("sluice status notes", "the application is stopped")
-        self.sh("sluice point add -i notes stopped; runuser -u www-data touch /srv/disk/new; sluice undo -i notes stopped; sluice point remove -i notes stopped")
+        self.sh("sluice backup point add -i notes stopped; runuser -u www-data touch /srv/disk/new; sluice undo -i notes stopped; sluice backup point remove -i notes stopped")
         self.wait_for("journalctl -u sluice@notes", "is disabled or was stopped")
         self.sh("! systemctl is-active notes; systemctl start notes; systemctl restart gitea")
         self.wait_for("sluice status", "No problems")
 
     def undo_a_broken_upgrade(self):
-        self.sh("""sluice point add --instance notes before-upgrade
+        self.sh("""sluice backup point add --instance notes before-upgrade
                    echo 'ALTER TABLE notes RENAME text TO body;' >/opt/migration.sql; runuser -u www-data touch /srv/disk/version-2""")
         self.assertIn("no such column", self.refused("sluice app restart notes"))
         self.sh(": >/opt/migration.sql; sluice undo --instance notes before-upgrade; test ! -e /srv/disk/version-2")
@@ -186,7 +186,7 @@ class TwoApplications(ProtectCase):
 
     def replace_the_machine(self):
         self.add_data("third")
-        self.sh("sluice backup sync -i gitea; sluice backup sync -i notes")
+        self.sh("sluice backup flush -i gitea; sluice backup flush -i notes")
         for instance in "gitea", "notes":
             shutil.copy(self.root_of("node1") / f"etc/sluice/{instance}/backup.key", WORKSTATION / f"{instance}.key")
         self.machines["node1"].close()
@@ -232,7 +232,7 @@ class TwoApplications(ProtectCase):
         (WORKSTATION / "haproxy.cfg").write_text(code_blocks("../recipes/tcp.md", "Configure HAProxy")[0].replace(":2222", ":3000"))
         start_daemon("haproxy", "haproxy", "-f", WORKSTATION / "haproxy.cfg")
         for name in "node3", "node2":
-            self.sh("sluice promote --instance gitea", name)
+            self.sh("sluice cluster promote --instance gitea", name)
             self.wait_for(self.api.format("10.88.0.254:2200") + "repos/alice/notes/contents/fourth", '"name":"fourth"')
 
     def unprotect_django(self):
@@ -267,7 +267,7 @@ class PackagedServices(ProtectCase):
         for name, directory, _, store, show in self.SERVICES:
             self.sh(store.format("10.0.0.1"))
             commands[name] = f"sluice protect {directory} --service {name} --backup {self.backup(name)}"
-            self.sh(f"{commands[name]}; sluice point add -i {name} first; {store.format('10.0.0.2')}")
+            self.sh(f"{commands[name]}; sluice backup point add -i {name} first; {store.format('10.0.0.2')}")
             self.wait_for(show, "10.0.0.2")
             self.sh(f"sluice undo -i {name} first")
             self.wait_for(show, "10.0.0.1")

@@ -95,7 +95,7 @@ class RecipeTests:
         try:
             self.first_start()  # until then, the status warns of the empty mount
             wait_until(lambda: "No problems" in run("ssh root@node1 sluice status || true"), 60, self.logs, interval=0.3)
-            run("ssh root@node1 sluice promote")
+            run("ssh root@node1 sluice cluster promote")
             keys = {"before": self.write("node2", "written-before")}
             # Everything in the node's network namespace ends at once, as on a lost machine.
             subprocess.run(["pkill", "-KILL", "--ns", str(nodes["node1"].pid), "--nslist", "net"], check=True)
@@ -105,7 +105,7 @@ class RecipeTests:
         except Exception:
             print(self.logs())
             raise
-        run('ssh root@node2 sluice backup sync; sluice restore --all -o restored --backup-key-file my-cluster/backup.key "$BACKUP"\n'
+        run('ssh root@node2 sluice backup flush; sluice restore --all -o restored --backup-key-file my-cluster/backup.key "$BACKUP"\n'
             "grep -r written-before restored; grep -r written-after restored", cwd=WORKSTATION)
 
 

@@ -25,7 +25,7 @@ HELM = PROGRAMS / "kubernetes-helm/bin/helm"
 
 def start_registry():
     """Starts a registry with TLS, which also stands in for the public one with debian:12-slim."""
-    run(f"{BUILD}/sluice cert {SCRATCH}/certs localhost")
+    run(f"{BUILD}/sluice cluster cert {SCRATCH}/certs localhost")
     (SCRATCH / "registry.yml").write_text(json.dumps({
         "version": "0.1", "storage": {"filesystem": {"rootdirectory": "/var/lib/registry"}},
         "http": {"addr": REGISTRY, "tls": {"certificate": f"{SCRATCH}/certs/node.pem", "key": f"{SCRATCH}/certs/node.key"}}}))

@@ -123,7 +123,7 @@ class GrowingServer(OneServerCase):
         self.follow("command.md", "On one server", self.shell_on("node1"))
         run(f"cp -a /proc/{self.machines['node1'].init}/root/root/my-server my-cluster", cwd=WORKSTATION)
         init = code_blocks("command.md", "Create the configuration")[0]
-        run("sluice init my-cluster node1 node2 node3 --proxy-target 127.0.0.1:8000\n" + code_blocks("command.md", "Start the nodes")[0] +
+        run("sluice cluster init my-cluster node1 node2 node3 --proxy-target 127.0.0.1:8000\n" + code_blocks("command.md", "Start the nodes")[0] +
             "ssh root@node1 systemctl restart sluice", cwd=WORKSTATION, seconds=600)
         self.wait_for_entries("hello")
 

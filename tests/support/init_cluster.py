@@ -1,4 +1,4 @@
-"""The cluster that `sluice init` writes, on one machine: three nodes with TLS, quorum commits, and a lease and an encrypted backup in MinIO."""
+"""The cluster that `sluice cluster init` writes, on one machine: three nodes with TLS, quorum commits, and a lease and an encrypted backup in MinIO."""
 
 import pathlib
 import subprocess

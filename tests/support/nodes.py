@@ -210,7 +210,7 @@ class Node:
 
     @as_root()
     def use_tls(self, directory, name="node"):
-        """Makes the node and request() use a certificate that `sluice cert` has written. Call it before start()."""
+        """Makes the node and request() use a certificate that `sluice cluster cert` has written. Call it before start()."""
         plain = self.url
         self.tls = tls_context(directory, name)
         self.extra = [self.url if word == plain else word for word in self.extra] + tls_flags(directory, name)

@@ -128,7 +128,7 @@ class World:
         """Does the same on the node that did not run the step. Without forwarding, clients create no side files there."""
 
     def imported(self, name):
-        """Call after `sluice import`."""
+        """Call after `sluice db import`."""
 
     def replacing(self, name, moved_to=None, in_place=False):
         """Call before a database is replaced, moved or deleted."""

@@ -87,7 +87,7 @@ std::string PrimaryNode::start() {
   if (store.has_error()) return store.error().to_string();
   store_ = std::move(*store);
   for (const auto& [name, error] : fuse::find_lost_databases(*store_)) {
-    // The operator's `sluice adopt`.
+    // The operator's `sluice repair adopt`.
     withheld_[name] = error.message;
     if (const auto marked = store_->markers().create(storage::Marker::rescan, name); marked.has_error())
       return marked.error().to_string();

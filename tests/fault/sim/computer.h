@@ -50,7 +50,7 @@ class Computer {
   Machine& machine() { return *machine_; }
   server::Node& node() { return *node_; }
   static std::string url(std::size_t number);
-  /// Starts the equivalent of `sluice promote` on this node.
+  /// Starts the equivalent of `sluice cluster promote` on this node.
   void promote();
   /// Sends a POST request to the node's API. Returns the response or an error message.
   std::string post(const std::string& target) { return ask("POST", target); }

@@ -28,7 +28,7 @@ LEASE_SECONDS = 4
 FEATURES = {"elections": 0.8, "quorum": 0.5, "forward": 0.5, "hot_restart": 0.6, "tls": 0.5, "proxy": 0.5, "backup": 0.6, "backup_key": 0.5,
             "edge": 0.5, "follower": 0.5}
 # "all" leaves these out, because they replace the usual setup. "false_clock" runs the nodes with libfaketime.
-# With "response", which `sluice init` chooses, only synced commits and the proxy's responses wait for the quorum.
+# With "response", which `sluice cluster init` chooses, only synced commits and the proxy's responses wait for the quorum.
 VARIANTS = {"plain_io": 0.25, "five_members": 0.15, "false_clock": 0.2, "response": 0.5}
 
 # The faults kill with signal 9.

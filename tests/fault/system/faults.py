@@ -537,7 +537,7 @@ def outlast_lease_store(injector):
 def change_sync_mode(injector):
     """Later faults must lose none of the commits that had the other mode. Without forwarding, `async` would turn passthrough on."""
     for mode in ("async" if injector.has("forward") else str(len(injector.cluster.members)), "quorum"):
-        injector.wait(lambda mode=mode: injector.cluster.sluice("sync-mode", mode, on=injector.replica()) is None, f"the mode is {mode}")
+        injector.wait(lambda mode=mode: injector.cluster.sluice("cluster", "sync-mode", mode, on=injector.replica()) is None, f"the mode is {mode}")
         injector.expect_writes()
 
 
@@ -545,7 +545,7 @@ def change_sync_mode(injector):
 def forget_and_rejoin(injector):
     """The cluster shrinks by one running member, which joins again after a stop."""
     primary, machine = injector.primary(), injector.replica()
-    injector.wait(lambda: injector.cluster.sluice("forget", machine.name, on=primary) is None, "the member is removed")
+    injector.wait(lambda: injector.cluster.sluice("cluster", "forget", machine.name, on=primary) is None, "the member is removed")
     stop(injector, machine)
     injector.end_later(machine.start, machine, (12,))
 
@@ -848,7 +848,7 @@ def remove_directory_and_restore_it(injector):
 
 
 def sync_backup(injector, primary):
-    injector.wait(lambda: injector.cluster.sluice("backup", "sync", on=primary) is None, "the backup catches up")
+    injector.wait(lambda: injector.cluster.sluice("backup", "flush", on=primary) is None, "the backup catches up")
 
 
 @fault(Impact.FAILOVER, needs={"backup", "elections"}, alone=True)
@@ -861,7 +861,7 @@ def kill_primary_after_backup(injector):
     if not injector.has("quorum"):
         injector.commit(machine)  # the replicas may hold the write tokens of the other databases
     injector.pause(0.5)
-    injector.cluster.sluice("backup", "sync", "--url", machine.url)  # with a quorum, the node may have stepped down
+    injector.cluster.sluice("backup", "flush", "--url", machine.url)  # with a quorum, the node may have stepped down
     machine.crash()
     injector.network.heal()
     injector.system.round.durable_restores.append(restore(injector))

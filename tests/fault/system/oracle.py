@@ -269,7 +269,7 @@ class Oracle:
         primary = self.cluster.primary_if_whole()
         if primary is None:
             return ["there is no primary with all nodes ready and in sync"]
-        if error := self.cluster.sluice("backup", "sync", on=primary):
+        if error := self.cluster.sluice("backup", "flush", on=primary):
             return [error]
         restored, error = self.restore()
         return [error] if error else differences(tree, restored)
@@ -287,7 +287,7 @@ class Oracle:
         """Every member must have the branch of a database that has been through the round's faults."""
         source = min(tree.databases)
         primary = wait_until(self.cluster.primary_if_whole, STALL_SECONDS, self.cluster.describe, interval=0.3)
-        if error := self.cluster.sluice("branch", "--url", primary.url, source, source + ".branch"):
+        if error := self.cluster.sluice("db", "branch", "--url", primary.url, source, source + ".branch"):
             raise TestFailure(error)
         self.converge("the branch does not arrive", self.lagging_nodes)
         checksums = {self.positions(member)[path][1] for member in self.cluster.members for path in (source, source + ".branch")}

@@ -108,7 +108,7 @@ class Replacements(BucketCase):
 
     def release_without_key(self, old):
         """The platform stops the old server although the new one is not healthy. The next release has the key again."""
-        self.sluice("backup", "sync", "--url", old.url)  # the backup records its key with its first data
+        self.sluice("backup", "flush", "--url", old.url)  # the backup records its key with its first data
         keyless = self.server(with_app=True)
         self.servers.append(keyless)
         wait_until(lambda: b"encrypted with the key" in keyless.get("/v1/ready")[1], 30, keyless.log_tail)

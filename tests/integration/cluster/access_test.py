@@ -76,14 +76,14 @@ class Endpoints(ClusterCase):
 
     def test_every_endpoint_against_every_role_with_certificates(self):
         tls = self.root + "/tls"
-        self.sluice("cert", tls, "127.0.0.1")
+        self.sluice("cluster", "cert", tls, "127.0.0.1")
         node = self.node("primary", start=False)
         node.use_tls(tls)
         node.start()
         write(node, "a.db")
         for role in PUBLIC:
             if role:
-                self.sluice("cert", tls, "127.0.0.1", "--role", role, "--name", role)
+                self.sluice("cluster", "cert", tls, "127.0.0.1", "--role", role, "--name", role)
             context = tls_context(tls, role)
             self.expect_rights(role, lambda endpoint: status_of(node, endpoint, tls=context))
         with as_root():
@@ -165,7 +165,7 @@ class EdgeReplicas(ClusterCase):
         self.restart_with_forwarding(edge)
         position = settled_position(primary, edge, "a.db")
         own = ("--url", edge.url, "--token-file", self.root + "/edge.token")
-        error = self.sluice("run", *own, "--halt", "a.db", "--", "sqlite3", edge.path("a.db"), "DELETE FROM t", code=3)[1]
+        error = self.sluice("cluster", "run", *own, "--halt", "a.db", "--", "sqlite3", edge.path("a.db"), "DELETE FROM t", code=3)[1]
         self.assertIn("needs the role member", error)
         primary.token = "edge-token"
         self.assertEqual(primary.request("POST", "/v1/promote?node=edge")[0], 403)
@@ -229,10 +229,10 @@ class EdgeReplicas(ClusterCase):
         for name in ("a.db", "b.db"):
             write(primary, name)
         settled_position(primary, partial, "a.db")
-        self.assertIn("lease.candidate is false", self.sluice("promote", "--url", partial.url, code=1)[1])
-        self.sluice("promote", "--url", primary.url, partial.name, code=1)
+        self.assertIn("lease.candidate is false", self.sluice("cluster", "promote", "--url", partial.url, code=1)[1])
+        self.sluice("cluster", "promote", "--url", primary.url, partial.name, code=1)
         primary.stop()
-        self.assertIn("only some databases", self.sluice("promote", "--url", partial.url, "--force", code=1)[1])
+        self.assertIn("only some databases", self.sluice("cluster", "promote", "--url", partial.url, "--force", code=1)[1])
         self.assertEqual(count(partial.path("a.db")), 10)
         primary.start()
         primary.wait_primary()

@@ -92,9 +92,9 @@ class Evidence(AlertCase):
         node = self.server()
         rows = add_rows(node.path("app.db"))
         add_rows(node.path("deleted.db"))
-        self.sluice("point", "add", "old", "--url", node.url)
+        self.sluice("backup", "point", "add", "old", "--url", node.url)
         os.unlink(node.path("deleted.db"))
-        self.sluice("backup", "sync", "--url", node.url)
+        self.sluice("backup", "flush", "--url", node.url)
         os.rename(self.backup, self.backup + ".gone")
         os.makedirs(self.backup, exist_ok=True)
         self.heartbeats.await_failure("are lost, including old")
@@ -228,7 +228,7 @@ class Cluster(AlertCase):
         """SLUICE_TEST_MINUTES=60 makes it last an hour."""
         nodes = self.start_cluster("1m")
         end = time.monotonic() + 60 * float(os.environ.get("SLUICE_TEST_MINUTES", 1.5))
-        events = [lambda: self.sluice("app", "restart", "--url", nodes[0].url), lambda: self.sluice("promote", "--url", nodes[1].url),
+        events = [lambda: self.sluice("app", "restart", "--url", nodes[0].url), lambda: self.sluice("cluster", "promote", "--url", nodes[1].url),
                   lambda: (nodes[2].stop(), nodes[2].start()), lambda: (nodes[0].stop(), nodes[0].start())]
         count = 0
         while time.monotonic() < end:

@@ -66,7 +66,7 @@ class BackupCase(ClusterCase):
         return self.node(name, extra=["--backup", self.url(), *extra], start=start)
 
     def sync(self, node, **options):
-        return self.sluice("backup", "sync", "--url", node.url, **options)[0]
+        return self.sluice("backup", "flush", "--url", node.url, **options)[0]
 
     def output(self):
         return os.path.join(self.root, f"restored{next(self.outputs)}.db")

@@ -29,7 +29,7 @@ class HistoryCase(BackupCase):
         return dump(f"{directory}/app.db"), Path(directory, "notes.txt").read_text(encoding="ascii")
 
     def point(self, node, *arguments, **options):
-        return "".join(self.sluice("point", *arguments, "--url", node.url, **options))
+        return "".join(self.sluice("backup", "point", *arguments, "--url", node.url, **options))
 
     def listing(self):
         return self.sluice("backup", "list", self.url())[0]

@@ -55,7 +55,7 @@ class Restore(LossCase):
         with self.without(upload):
             self.assertIn("is missing", self.refused_restore("app.db", "--timestamp", moment))
             self.assertRaisesRegex(OSError, "Input/output", os.stat, node.path(f".history/{moment}/app.db"))
-            self.assertIn("is missing", self.sluice("branch", "--url", node.url, "--timestamp", moment, "app.db", "b.db", code=1)[1])
+            self.assertIn("is missing", self.sluice("db", "branch", "--url", node.url, "--timestamp", moment, "app.db", "b.db", code=1)[1])
             self.assertEqual(self.restored("app.db", "--timestamp", history[0][0]), history[0][1])
         with as_root(), open(upload, "r+b") as file:
             file.seek(34)  # in the timestamp, so that the upload seems to be from a later century
@@ -237,7 +237,7 @@ class Success(LossCase):
             for arguments in (["sync"], ["verify"], ["sync", "app.db"], ["verify", "app.db"]):
                 output = self.sluice("backup", *arguments, "--url", node.url, code=1)[0]
                 self.assertIn("app.db: FAILED: the backup lacks its current content", output)
-            self.sluice("backup", "sync", "--url", node.url, "other.db")
+            self.sluice("backup", "flush", "--url", node.url, "other.db")
         self.sluice("backup", "verify", "--url", node.url)
         self.assertEqual(self.restored(), dump(node.path("app.db")))
 

@@ -22,7 +22,7 @@ class Moment(TrustCase, FilesBackupCase):
         write(node.path(f"{number}.png"), b"picture")
         for name in self.DATABASES:
             execute(node.path(name), f"PRAGMA journal_mode=WAL; CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES({number})")
-            self.sluice("backup", "sync", "--url", node.url, name)
+            self.sluice("backup", "flush", "--url", node.url, name)
         with contextlib.suppress(FileNotFoundError):
             os.remove(node.path(f"{number - 1}.png"))
 

@@ -93,7 +93,7 @@ class LitestreamCase(S3Case):
         check(history[1:])
         node.extra += retention("2s")
         node.start()
-        self.sluice("point", "remove", "--expired", "--yes", "--url", node.url)
+        self.sluice("backup", "point", "remove", "--expired", "--yes", "--url", node.url)
         wait_until(lambda: self.ranges()[0]["from"] > history[-1][0], 30, "the first snapshot expires", interval=0.1)
         execute(node.path("app.db"), "PRAGMA journal_mode=delete; DROP TABLE big; PRAGMA page_size=1024; VACUUM")
         check([])

@@ -362,7 +362,7 @@ class Uploads(BackupCase):
         theirs.start()
         self.assertIn("take-over", self.sync(theirs, code=1))
         self.assertEqual(self.restored(), content)
-        self.sluice("backup", "take-over", "--url", theirs.url)
+        self.sluice("repair", "backup", "--url", theirs.url)
         self.assertEqual(self.restored(), other_content)
         add_rows(ours.path("app.db"))
         self.assertIn("another node or cluster", self.sync(ours, code=1))

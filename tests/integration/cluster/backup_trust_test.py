@@ -78,7 +78,7 @@ class Verification(TrustCase):
         staging.stop()
         self.assertIn("another node or cluster", self.sluice("backup", "verify", "--url", node.url, code=1)[0])
         self.assertIn("app.db", self.failing(node))
-        self.sluice("backup", "take-over", "--url", node.url)
+        self.sluice("repair", "backup", "--url", node.url)
         wait_until(lambda: not self.failing(node), 60, "a repeated verification succeeds")
         self.assertEqual(self.restored(), content)
 
@@ -118,7 +118,7 @@ class Containment(TrustCase):
         self.assertRaises(sqlite3.OperationalError, connect, node.path("app.db"))
         self.assertIn("app.db: FAILED", self.sluice("backup", "verify", "--url", node.url, code=1)[0])
         self.sluice("restore", "--in-place", "--force", "--timestamp", history[0][0], "--url", node.url, self.url("app.db"))
-        self.sluice("backup", "take-over", "--url", node.url, "app.db")
+        self.sluice("repair", "backup", "--url", node.url, "app.db")
         self.assertEqual((dump(node.path("app.db")), self.restored()), (history[0][1], history[0][1]))
 
     def test_name_of_an_unrestorable_database_fails_until_it_is_taken_over_and_delays_no_file(self):
@@ -132,14 +132,14 @@ class Containment(TrustCase):
                     os.truncate(path, 50)
         node.start()
         for name in ("reused.db", "app.db"):
-            self.sluice("adopt", "--force", "--url", node.url, name)
+            self.sluice("repair", "adopt", "--force", "--url", node.url, name)
         content = add_rows(node.path("reused.db"), 3)
         with open(node.path("upload"), "w", encoding="ascii") as file:
             file.write("content")
         report = self.sluice("backup", "verify", "--url", node.url, code=1)[0]
         for line in ("app.db: FAILED.*take-over", "reused.db: FAILED.*take-over", r"\(files\): restores to"):
             self.assertRegex(report, line)
-        self.sluice("backup", "take-over", "--url", node.url)
+        self.sluice("repair", "backup", "--url", node.url)
         wait_until(lambda: not self.failing(node), 60, lambda: str(self.failing(node)))
         self.wipe(node)
         node.start()
@@ -173,7 +173,7 @@ class Containment(TrustCase):
         node.extra += retention("200ms")
         node.start()
         execute(node.path("app.db"), "UPDATE t SET b = 1")
-        self.assertIn("No space left", self.sluice("point", "remove", "--expired", "--yes", "--url", node.url, code=1)[1])
+        self.assertIn("No space left", self.sluice("backup", "point", "remove", "--expired", "--yes", "--url", node.url, code=1)[1])
         wait_until(lambda: node.request("POST", "/v1/backup/sync")[1].count(b'"error"') == 0, 30, node.log_tail, interval=0.2)
         self.assertEqual(self.restored(), dump(node.path("app.db")))
 

@@ -194,7 +194,7 @@ class Resources(ClusterCase):
                 file.write(b"garbage!" * 16)
 
         primary, replica = self.damaged_restart(damage)
-        self.sluice("adopt", "--url", primary.url, "a.db")
+        self.sluice("repair", "adopt", "--url", primary.url, "a.db")
         with self.assertRaisesRegex(sqlite3.DatabaseError, "not a database"):
             count(primary.path("a.db"))
         self.assertEqual(count(replica.path("a.db")), 300)

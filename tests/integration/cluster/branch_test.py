@@ -1,4 +1,4 @@
-"""`sluice branch` (decision 0034)."""
+"""`sluice db branch` (decision 0034)."""
 
 import contextlib
 import os
@@ -16,7 +16,7 @@ from nodes import detach
 
 class Branch(BackupCase):
     def branch(self, node, *arguments, **options):
-        return "".join(self.sluice("branch", "--url", node.url, *arguments, **options))
+        return "".join(self.sluice("db", "branch", "--url", node.url, *arguments, **options))
 
     def test_every_node_copies_locally(self):
         primary, replica = self.pair()

@@ -108,7 +108,7 @@ class Chain(ClusterCase):
         primary.start()
         db = self.database(primary, "new.db")
         wait_until(lambda: "refusal" in middle.status()["primary"], 20, "the middle node refuses the empty primary")
-        self.sluice("follow", "--force", "--url", middle.url)
+        self.sluice("repair", "rejoin", "--force", "--url", middle.url)
         settled_position(primary, edge, "new.db")
         self.assertFalse(os.path.exists(edge.path("old.db")))
         self.assertTrue(edge.list_data("lost+found"))

@@ -58,7 +58,7 @@ class ImportExport(ClusterCase):
             wait_until(lambda: writer.done() or replica.position("a.db") != idle, 30, "the writer's commits reach the replica")
             for n, node in enumerate((primary, replica, primary, replica)):
                 out = os.path.join(self.root, f"out{n}.db")
-                self.sluice_to_file(out, "export", "--name", "a.db", "--url", node.url)
+                self.sluice_to_file(out, "db", "export", "--name", "a.db", "--url", node.url)
                 self.assertEqual(integrity(out), "ok")
                 copy = connect(out)
                 a, b = copy.execute("SELECT a, b FROM pair").fetchone()
@@ -74,30 +74,30 @@ class ImportExport(ClusterCase):
         fill(db, 10)
         db.close()
         out = self.file("out.db", "retained")
-        _, err = self.sluice("export", "--name", "a.db", "--url", primary.url, out, code=1)
+        _, err = self.sluice("db", "export", "--name", "a.db", "--url", primary.url, out, code=1)
         self.assertIn("--force", err)
         with open(out, encoding="utf-8") as file:
             self.assertEqual(file.read(), "retained")
         os.mkfifo(out + ".fifo")
-        _, err = self.sluice("export", "--force", "--name", "a.db", "--url", primary.url, out + ".fifo", code=1)
+        _, err = self.sluice("db", "export", "--force", "--name", "a.db", "--url", primary.url, out + ".fifo", code=1)
         self.assertIn("not a regular file", err)
-        self.sluice_to_file(out, "export", "--force", "--name", "a.db", "--url", primary.url)
+        self.sluice_to_file(out, "db", "export", "--force", "--name", "a.db", "--url", primary.url)
         self.assertEqual(count(out), 10)
-        _, err = self.sluice("export", "--name", "none.db", "--url", primary.url, out + "2", code=1)
+        _, err = self.sluice("db", "export", "--name", "none.db", "--url", primary.url, out + "2", code=1)
         self.assertIn("none.db", err)
         self.assertFalse([name for name in os.listdir(self.root) if name.startswith("out.db2")])
 
     def test_import_new_and_replace(self):
         primary, replica = self.pair()
         first = self.database_file("first.db", rows=300, journal_mode="wal")
-        out, _ = self.sluice("import", "--url", primary.url, "--name", "tenants/1.db", first)
+        out, _ = self.sluice("db", "import", "--url", primary.url, "--name", "tenants/1.db", first)
         self.assertIn("imported tenants/1.db", out)
         settled_position(primary, replica, "tenants/1.db")
         self.assertEqual(count(replica.path("tenants/1.db")), 300)
         second = self.database_file("second.db", rows=50, page_size=1024)
-        _, err = self.sluice("import", "--url", primary.url, "--name", "tenants/1.db", second, code=1)
+        _, err = self.sluice("db", "import", "--url", primary.url, "--name", "tenants/1.db", second, code=1)
         self.assertIn("--replace", err)
-        self.sluice("import", "--url", primary.url, "--name", "tenants/1.db", "--replace", second)
+        self.sluice("db", "import", "--url", primary.url, "--name", "tenants/1.db", "--replace", second)
         settled_position(primary, replica, "tenants/1.db")
         self.assertEqual(count(primary.path("tenants/1.db")), 50)
         self.assertEqual(count(replica.path("tenants/1.db")), 50)
@@ -108,11 +108,11 @@ class ImportExport(ClusterCase):
         source = self.database_file("source.db", rows=30)
         early = self.connection_process(node.path("app.db"))
         self.assertEqual(early.value("SELECT count(*) FROM sqlite_master"), 0)
-        self.sluice("import", "--url", node.url, "--name", "app.db", source)
+        self.sluice("db", "import", "--url", node.url, "--name", "app.db", source)
         self.assertEqual(early.value("SELECT count(*) FROM t"), 30)
         with open(node.path("note"), "w", encoding="ascii") as note:
             note.write("text")
-        _, err = self.sluice("import", "--url", node.url, "--name", "note", "--replace", source, code=1)
+        _, err = self.sluice("db", "import", "--url", node.url, "--name", "note", "--replace", source, code=1)
         self.assertIn("choose another name", err)
 
     def test_import_refuses_invalid_or_incomplete_database(self):
@@ -128,12 +128,12 @@ class ImportExport(ClusterCase):
             file.write(image[:8192] + b"\xff" * 4096 + image[12288:])
         for path, words in ((self.file("text.db", "hello " * 1000), "not a SQLite database"), (cut, "truncated"),
                             (damaged, "damaged"), (self.file("empty.db"), "empty")):
-            _, err = self.sluice("import", "--url", primary.url, path, code=1)
+            _, err = self.sluice("db", "import", "--url", primary.url, path, code=1)
             self.assertIn(words, err)
         self.assertEqual(primary.status()["databases"], [])
-        _, err = self.sluice("import", "--url", replica.url, good, code=3)
+        _, err = self.sluice("db", "import", "--url", replica.url, good, code=3)
         self.assertIn(primary.url, err)
-        _, err = self.sluice("import", "--url", primary.url, "--name", "../x.db", good, code=1)
+        _, err = self.sluice("db", "import", "--url", primary.url, "--name", "../x.db", good, code=1)
         self.assertIn("is not a clean relative path", err)
 
 
@@ -145,17 +145,17 @@ class VerifyAndLog(ClusterCase):
         db.close()
         settled_position(primary, replica, "a.db")
         for node in (primary, replica):
-            out, _ = self.sluice("verify", "--integrity", "--url", node.url)
+            out, _ = self.sluice("db", "check", "--integrity", "--url", node.url)
             self.assertRegex(out, r"a\.db: ok, \d+ pages at TXID [0-9a-f]{16}, integrity_check: ok")
         with as_root(), open(os.path.join(primary.data, "fs", "a.db"), "r+b") as file:
             file.seek(4096 * 7 + 100)
             byte = file.read(1)
             file.seek(4096 * 7 + 100)
             file.write(bytes([byte[0] ^ 1]))
-        out, _ = self.sluice("verify", "a.db", "--url", primary.url, code=1)
+        out, _ = self.sluice("db", "check", "a.db", "--url", primary.url, code=1)
         self.assertIn("MISMATCH", out)
         self.assertIn("pages that differ: 1 8", out)
-        out, _ = self.sluice("verify", "a.db", "--json", "--url", primary.url, code=1)
+        out, _ = self.sluice("db", "check", "a.db", "--json", "--url", primary.url, code=1)
         self.assertEqual(json.loads(out)["bad_pages"], [8])
 
     def test_log(self):
@@ -165,23 +165,23 @@ class VerifyAndLog(ClusterCase):
         fill(db, 10)
         db.execute("INSERT INTO t VALUES(100, 'x')")
         txid = primary.position("a.db").split("/")[0]
-        out, _ = self.sluice("log", "list", "a.db", "--url", primary.url)
+        out, _ = self.sluice("repair", "log", "list", "a.db", "--url", primary.url)
         self.assertIn(txid, out)
-        out, _ = self.sluice("log", "list", "a.db", "--json", "--url", primary.url)
+        out, _ = self.sluice("repair", "log", "list", "a.db", "--json", "--url", primary.url)
         records = json.loads(out)["records"]
         self.assertEqual(records[0]["min_txid"], "0000000000000001")
         for one, following in zip(records, records[1:]):
             self.assertEqual(int(following["min_txid"], 16), int(one["max_txid"], 16) + 1)
             self.assertEqual(following["pre_checksum"], one["post_checksum"])
-        out, _ = self.sluice("log", "dump", "a.db", txid, "--url", primary.url)
+        out, _ = self.sluice("repair", "log", "dump", "a.db", txid, "--url", primary.url)
         self.assertIn("(verified)", out)
         self.assertRegex(out, r"(?m)^page +\d+")
         target = os.path.join(self.root, "one.ltx")
-        self.sluice_to_file(target, "log", "extract", "a.db", "1", "--url", primary.url)
+        self.sluice_to_file(target, "repair", "log", "extract", "a.db", "1", "--url", primary.url)
         with open(target, "rb") as file:
             self.assertEqual(file.read(4), b"LTX1")
-        self.sluice("log", "dump", "a.db", "99999", "--url", primary.url, code=1)
-        self.sluice("log", "dump", "a.db", "x", "--url", primary.url, code=1)
+        self.sluice("repair", "log", "dump", "a.db", "99999", "--url", primary.url, code=1)
+        self.sluice("repair", "log", "dump", "a.db", "x", "--url", primary.url, code=1)
 
 
 class Help(ClusterCase):
@@ -200,10 +200,21 @@ class Help(ClusterCase):
 
     def test_help_begins_with_examples_and_fits_100_columns(self):
         commands = self.check_help()
-        self.assertEqual(commands[0], "protect")
+        self.assertEqual(commands[:3], ["protect", "volumes", "mount"])
+        self.assertLessEqual(len(commands), 14)
         self.assertEqual([name for name in commands if "internal" in name], [])
         self.assertEqual(len(re.findall(r"(?m)^  --", self.sluice("mount", "--help")[0])), 14)
         self.assertRegex(self.sluice("mount", "--help-all")[0], r"\nCommits:\n  --replica-writes ")
+
+    def test_former_names_work_but_are_not_listed(self):
+        renamed = {"verify": "db check", "follow": "repair rejoin", "backup sync": "backup flush", "backup take-over": "repair backup",
+                   "point add": "backup point add", "diverged list": "repair diverged list", "log list": "repair log list", "adopt": "repair adopt",
+                   **{name: "db " + name for name in ("import", "export", "branch")},
+                   **{name: "cluster " + name for name in ("init", "cert", "promote", "forget", "sync-mode", "run")}}
+        listed = self.sluice("--help")[0] + self.sluice("backup", "--help")[0]
+        for former, present in renamed.items():
+            self.assertIn(f"Usage: sluice {present} [OPTIONS]", self.sluice(*former.split(), "--help")[0])
+            self.assertNotIn("sluice " + former, listed)
 
     def test_mistyped_word_gets_a_suggestion(self):
         for words, meant in ("stauts", "status"), ("backup lsit", "list"), ("mount --backups=secret /x", "--backup"):

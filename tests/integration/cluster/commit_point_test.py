@@ -154,7 +154,7 @@ class SuperJournal(CommitPointCase):
         steps = []
 
         def hand_over():
-            self.sluice("promote", "--url", new.url)
+            self.sluice("cluster", "promote", "--url", new.url)
             wait_until(lambda: not any(name.endswith("-journal") for name in nodes[writer].list_data("fs")), 60, "the node discards the journals")
             for node in nodes:
                 node.wait_ready()

@@ -121,7 +121,7 @@ class Confinement(ClusterCase):
         node.start()
         write(node.path("app.db"), mode="wal")
         copy = os.path.join(self.root, "copy")
-        self.sluice("export", "--url", node.url, "--name", "app.db", copy)
+        self.sluice("db", "export", "--url", node.url, "--name", "app.db", copy)
         self.assertEqual(count(copy), 3)
         for path in (copy, node.data, node.data + "/log", node.data + "/tmp", node.data + "/lost+found"):
             self.assertEqual(stat.S_IMODE(os.stat(path).st_mode) & 0o077, 0, path)
@@ -132,8 +132,8 @@ class Confinement(ClusterCase):
         os.symlink(self.secret, node.path("link.db"))
         source = self.database_file("source.db")
         for name in ("d/app.db", "d/new.db", "d/sub/new.db", "link.db"):
-            self.sluice("import", "--url", node.url, "--replace", "--name", name, source, code=1)
-        self.sluice("import", "--url", node.url, "--replace", "--name", "plain.db", source)
+            self.sluice("db", "import", "--url", node.url, "--replace", "--name", name, source, code=1)
+        self.sluice("db", "import", "--url", node.url, "--replace", "--name", "plain.db", source)
 
     def test_import_leaves_a_named_super_journal_alone(self):
         node = self.node("primary")
@@ -146,17 +146,17 @@ class Confinement(ClusterCase):
             magic = journal.read(8)
             journal.seek(0, os.SEEK_END)
             journal.write(bytes(4) + name + len(name).to_bytes(4, "big") + sum(name).to_bytes(4, "big") + magic)
-        self.sluice("import", "--url", node.url, "--replace", "--name", "app.db", self.database_file("source.db"))
+        self.sluice("db", "import", "--url", node.url, "--replace", "--name", "app.db", self.database_file("source.db"))
         self.assertEqual(count(node.path("app.db")), 100)
 
     def test_import_runs_as_the_owner(self):
         node = self.node("primary", extra=["--owner", f"{USER}:{USER}"])
         source = self.database_file("source.db")
-        self.sluice("import", "--url", node.url, "--name", "a/b/app.db", source)
+        self.sluice("db", "import", "--url", node.url, "--name", "a/b/app.db", source)
         with as_user(USER):
             write(node.path("a/b/app.db"), start=100)
         os.chown(node.path("a/b/app.db"), OTHER_USER, OTHER_USER)
-        self.sluice("import", "--url", node.url, "--replace", "--name", "a/b/app.db", source)
+        self.sluice("db", "import", "--url", node.url, "--replace", "--name", "a/b/app.db", source)
         self.assertEqual(os.stat(node.path("a/b/app.db")).st_uid, OTHER_USER)
         self.assertEqual(count(node.path("a/b/app.db")), 100)
 

@@ -76,7 +76,7 @@ class LeaseLossWithoutImmutableFiles(ClusterCase):
 
     def test_open_transaction_does_not_prevent_a_handoff_by_default(self):
         old, new, writers = self.start_writers("auto")
-        self.sluice("promote", "--url", new.url)
+        self.sluice("cluster", "promote", "--url", new.url)
         self.assert_cannot_commit(writers)
         self.assert_commits_are_kept(new)
         self.assert_commits_are_kept(old)
@@ -204,9 +204,9 @@ class RoleChanges(ClusterCase):
         old, new = self.elected_pair(extra=["--io", "native"], node_class=WithoutImmutableFiles)
         writer = self.connection_process(old.path("a.db"))
         writer.execute("PRAGMA journal_mode=WAL", "CREATE TABLE t(x)", "BEGIN", "INSERT INTO t VALUES(1)")
-        self.assertIn("keeps a.db locked", self.sluice("promote", "--url", new.url, code=1)[1])
+        self.assertIn("keeps a.db locked", self.sluice("cluster", "promote", "--url", new.url, code=1)[1])
         writer.execute("COMMIT")
-        self.sluice("promote", "--url", new.url)
+        self.sluice("cluster", "promote", "--url", new.url)
         old.wait_ready()
         self.assertEqual(count(new.path("a.db")), 1)
 
@@ -244,7 +244,7 @@ class RoleChanges(ClusterCase):
             os.unlink(os.path.join(new.data, "fs", "a.db"))
         new.start()
         wait_until(lambda: "promote --force" in new.status()["election"]["waits_for"], 30, new.log_tail)
-        self.sluice("promote", new.name, "--force", "--url", new.url)
+        self.sluice("cluster", "promote", new.name, "--force", "--url", new.url)
         new.wait_primary()
         self.assertIn("without a complete copy", fault(new, "a.db"))
         self.assertEqual(count(new.path("b.db")), 10)
@@ -267,12 +267,12 @@ class Commands(ClusterCase):
         node = ClusterNode(BINARY, self.root, Loopback(2), self.store, 3)
         self.addCleanup(node.close)
         node.start()
-        self.sluice("run", "--promote", "--url", node.url, "--", "sqlite3", node.path("a.db"), "CREATE TABLE t(x)")
+        self.sluice("cluster", "run", "--promote", "--url", node.url, "--", "sqlite3", node.path("a.db"), "CREATE TABLE t(x)")
 
     def test_command_gives_up_on_a_frozen_node(self):
         node = self.node("primary")
         node.suspend()
-        self.assertIn("frozen", self.sluice("verify", "a.db", "--url", node.url, code=3)[1])
+        self.assertIn("frozen", self.sluice("db", "check", "a.db", "--url", node.url, code=3)[1])
 
     def test_unreachable_lease_store_is_reported(self):
         node = self.node("node", extra=["--lease", "etcd", "--etcd", "http://127.0.0.1:1"])
@@ -300,7 +300,7 @@ class Commands(ClusterCase):
                        "INSERT INTO t VALUES(100, randomblob(100000))", "UPDATE t SET text = 'new' WHERE id < 5"):
             db.executescript(change)
             settled_position(primary, replica, "a.db")
-            self.sluice("verify", "--url", replica.url)
+            self.sluice("db", "check", "--url", replica.url)
 
 
 if __name__ == "__main__":

@@ -65,27 +65,27 @@ class Diverged(ClusterCase):
         reports = {report["database"]: report for report in before.status()["diverged"]}
         self.assertEqual(set(reports), {mode + ".db" for mode in modes} | {"alone.db"})
         url = ("--url", before.url)
-        listed = self.sluice("diverged", "list", *url)[0]
+        listed = self.sluice("repair", "diverged", "list", *url)[0]
         self.assertIn("diverged show", self.sluice("status", *url)[0])
         self.assertIn(b"sluice_diverged 4", before.get("/metrics")[1])
         for name, report in reports.items():
             self.assertIn(report["id"], listed)
             old = os.path.join(self.root, "old-" + name)
-            self.sluice_to_file(old, "diverged", "export", *url, name, report["id"])
+            self.sluice_to_file(old, "repair", "diverged", "export", *url, name, report["id"])
             self.assertEqual(integrity(old), "ok")
             if name == "alone.db":
                 self.assertEqual(count(old), 10)
                 continue
             self.assertEqual(count(old), 20_050)
             self.assertGreater(report["change_sets"], 0)
-            self.assertIn(report["pos"]["txid"], self.sluice("diverged", "show", *url, name, report["id"])[0])
+            self.assertIn(report["pos"]["txid"], self.sluice("repair", "diverged", "show", *url, name, report["id"])[0])
             # The same from the change sets alone.
             rebuilt = os.path.join(self.root, "rebuilt-" + name)
             common = os.path.join(self.root, name.replace(".db", "-common.db"))
-            self.sluice_to_file(rebuilt, "diverged", "export", *url, "--base", common, name, report["id"])
+            self.sluice_to_file(rebuilt, "repair", "diverged", "export", *url, "--base", common, name, report["id"])
             self.assertEqual(count(rebuilt), 20_050)
             self.assertEqual(integrity(rebuilt), "ok")
-            _, err = self.sluice("diverged", "export", *url, "--force", "--base", old, name, report["id"], rebuilt, code=1)
+            _, err = self.sluice("repair", "diverged", "export", *url, "--force", "--base", old, name, report["id"], rebuilt, code=1)
             self.assertIn("the ancestor position", err)
 
     def test_cleanly_stopped_primary_does_not_diverge(self):
@@ -146,11 +146,11 @@ class Diverged(ClusterCase):
             if name not in reports:
                 continue
             old = os.path.join(self.root, "old-" + name)
-            self.sluice_to_file(old, "diverged", "export", "--url", replica.url, name, reports[name]["id"])
+            self.sluice_to_file(old, "repair", "diverged", "export", "--url", replica.url, name, reports[name]["id"])
             self.assertEqual(integrity(old), "ok")
             self.assertEqual(count(old), 2001, name)
         for name in names:
-            self.sluice("verify", name, "--url", replica.url)
+            self.sluice("db", "check", name, "--url", replica.url)
         replica.kill()
         replica.start()
         self.assertEqual(len(replica.status()["diverged"]), len(writers), "nothing was found twice")
@@ -254,7 +254,7 @@ class QuorumFailover(FilesCase):
         self.assertEqual([count(self.old.path(name)) for name in names], [100] * 2)
         self.assertFalse(read(self.old.path("upload")))
         self.assertEqual(self.warnings(), [])
-        self.assertEqual(self.sluice("diverged", "list", "--url", self.old.url)[0].count("never acknowledged"), 2)
+        self.assertEqual(self.sluice("repair", "diverged", "list", "--url", self.old.url)[0].count("never acknowledged"), 2)
         self.assertIn("unacknowledged", self.old.list_data("lost+found"))
 
     def test_unfinished_copy_leaves_a_warning(self):

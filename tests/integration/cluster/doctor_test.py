@@ -77,7 +77,7 @@ class Doctor(ClusterCase):
         holder = ClusterNode(BINARY, self.root, network, store, 0, ["--lease-ttl", "120s"])
         self.addCleanup(holder.close)
         for directory in (ours, foreign):
-            self.sluice("cert", directory, holder.host)
+            self.sluice("cluster", "cert", directory, holder.host)
         holder.use_tls(ours)
         holder.start()
         holder.wait_primary()

@@ -142,7 +142,7 @@ class Synced(StaticCase):
             db.execute("CREATE TABLE t AS SELECT randomblob(12000000)")
             db.execute("VACUUM INTO ?", (primary.path("vacuum.db"),))
             db.backup(copy)
-        self.sluice("import", "--url", primary.url, self.root + "/photos.db")
+        self.sluice("db", "import", "--url", primary.url, self.root + "/photos.db")
         for name in "vacuum.db", "backup.db", "photos.db":
             settled_position(primary, replica, name)
 
@@ -387,7 +387,7 @@ class Elected(HeldCase):
         try:
             stopped_replica.start()
             wait_until(lambda: stopped_replica.status()["election"]["state"] == "stale", 60, stopped_replica.log_tail)
-            self.sluice("promote", "--force", "--url", stopped_replica.url)
+            self.sluice("cluster", "promote", "--force", "--url", stopped_replica.url)
         finally:
             primary.resume()
 
@@ -482,7 +482,7 @@ class Backup(HeldCase, BackupCase):
     def test_rename_of_an_asynchronous_database_is_uploaded_at_once(self):
         node = self.backed_up(extra=[*self.SETTINGS, "--sync-databases", "*.tmp=async"])
         add_rows(node.path("app.tmp"))
-        self.sluice("backup", "sync", "--url", node.url)
+        self.sluice("backup", "flush", "--url", node.url)
         content = add_rows(node.path("app.tmp"))
         os.rename(node.path("app.tmp"), node.path("app.db"))
         self.assertEqual(dump(self.recovered(node).path("app.db")), content)

@@ -335,12 +335,12 @@ class Members(ElectedCase):
         wait_until(lambda: len(members()) == 3, 60, "all have joined")
         gone.stop()
         time.sleep(11)  # a node that was connected more recently is kept from joining again
-        self.sluice("forget", gone.name, *url)
+        self.sluice("cluster", "forget", gone.name, *url)
         self.assertEqual(members(), {primary.name, other.name})
         gone.start()  # a removed member can join again
         wait_until(lambda: len(members()) == 3, 60, "it has joined again")
 
-        self.sluice("forget", gone.name, *url)
+        self.sluice("cluster", "forget", gone.name, *url)
         for node in (gone, other, primary):
             node.kill()
         for node in (gone, other, primary):

@@ -198,7 +198,7 @@ class Replacement(BucketCase):
         time.sleep(0.3)  # its request is in the proxy
         self.freeze(old)
         new = self.await_lead(self.server(*SYNC_BACKUP))
-        self.sluice("backup", "sync", "--url", new.url)
+        self.sluice("backup", "flush", "--url", new.url)
         objects = self.keys("prod/app.db/")
         old.link.heal()
         wait_until(lambda: self.keys("prod/app.db/") != objects, 30, "the upload arrives")
@@ -227,7 +227,7 @@ class BadRequests(BucketCase):
     def test_stop_outlasts_an_overloaded_store(self):
         node = self.await_lead(self.server("--backup-interval", "1h"))
         add_rows(node.path("app.db"))
-        self.sluice("backup", "sync", "--url", node.url)
+        self.sluice("backup", "flush", "--url", node.url)
         node.link.overloaded = True
         content = add_rows(node.path("app.db"))
         write(node.path("file"), "last")
@@ -242,7 +242,7 @@ class BadRequests(BucketCase):
         """Returns a node that has lost its lease with a commit that is not uploaded, and the database's content."""
         node = self.await_lead(self.server(*flags))
         add_rows(node.path("app.db"))
-        self.sluice("backup", "sync", "--url", node.url)
+        self.sluice("backup", "flush", "--url", node.url)
         node.link.overloaded = True
         content = add_rows(node.path("app.db"))
         wait_until(lambda: node.status()["role"] == "replica", 60, "the lease has ended")
@@ -329,7 +329,7 @@ class ReturningServer(BucketCase):
         self.assertEqual([name for name in self.lost() if name not in ("changed", "image", "log")], [])
 
     def test_follows_a_running_successor_after_a_crash_and_reports_only_the_loss(self):
-        self.sluice("backup", "sync", "--url", self.first.url)
+        self.sluice("backup", "flush", "--url", self.first.url)
         self.first.link.cut()
         add_rows(self.first.path("app.db"), 2)
         write(self.first.path("removed"), "lost")
@@ -348,7 +348,7 @@ class ReturningServer(BucketCase):
             add_rows(other.path("app.db"), 1)
             with open(other.path("log"), "a", encoding="ascii") as file:
                 file.write(f"line {number}\n")
-            self.sluice("backup", "sync", "--url", other.url)
+            self.sluice("backup", "flush", "--url", other.url)
         wait_until(lambda: len(self.keys("prod/app.db/0009/")) > 1, 30, "a snapshot")
         expected = self.state(other)
         other.stop()
@@ -358,7 +358,7 @@ class ReturningServer(BucketCase):
     def test_standby_that_left_between_two_restore_points_reports_no_loss(self):
         primary, self.first = self.first, self.server()
         self.await_member(self.first, primary)
-        self.sluice("backup", "sync", "--url", primary.url)
+        self.sluice("backup", "flush", "--url", primary.url)
         content = add_rows(primary.path("app.db"))
         wait_until(lambda: dump(self.first.path("app.db")) == content, 30, "the standby has the commit")
         self.first.stop()
@@ -372,7 +372,7 @@ class ReturningServer(BucketCase):
         self.assertEqual((self.state(self.first), self.lost()), (expected, []))
 
     def test_commit_that_never_reached_the_bucket_is_reported(self):
-        self.sluice("backup", "sync", "--url", self.first.url)
+        self.sluice("backup", "flush", "--url", self.first.url)
         execute(self.first.path("app.db"), "CREATE TABLE lost(x); UPDATE large SET rowid = 2")
         self.first.position("app.db")
         self.first.kill()
@@ -385,7 +385,7 @@ class ReturningServer(BucketCase):
         self.assertEqual([one["database"] for one in self.first.status()["diverged"]], ["app.db"])
 
     def test_files_that_never_reached_the_bucket_are_saved(self):
-        self.sluice("backup", "sync", "--url", self.first.url)
+        self.sluice("backup", "flush", "--url", self.first.url)
         self.first.link.cut()
         write(self.first.path("new"), "unsent")
         write(self.first.path("removed"), "unsent too")
@@ -400,7 +400,7 @@ class ReturningServer(BucketCase):
         self.assertEqual(sorted(self.lost()), ["new", "removed"])
 
     def test_commit_whose_late_upload_was_undone_is_reported(self):
-        self.sluice("backup", "sync", "--url", self.first.url)
+        self.sluice("backup", "flush", "--url", self.first.url)
         objects = self.keys("prod/app.db/")
         execute(self.first.path("app.db"), "DELETE FROM t")
         self.first.stop()
@@ -410,7 +410,7 @@ class ReturningServer(BucketCase):
         for key in (late, "prod/.sluice/heartbeat", *self.keys("prod/.sluice/history/")):
             self.store.request("DELETE", "/" + key)
         other = self.await_lead(self.server())
-        self.sluice("backup", "sync", "--url", other.url)
+        self.sluice("backup", "flush", "--url", other.url)
         self.store.request("PUT", "/" + late, "--data-binary", "@" + saved)
         content = add_rows(other.path("app.db"), 1)
         other.stop()
@@ -432,7 +432,7 @@ class Refusals(BucketCase):
         lease = ["--lease", "s3", "--lease-ttl", "3s"]
         old = self.await_lead(self.server(*lease, ephemeral=False))
         add_rows(old.path("app.db"))
-        self.sluice("backup", "sync", "--url", old.url)
+        self.sluice("backup", "flush", "--url", old.url)
         old.link.stall()
         self.freeze(old)
         new = self.server()
@@ -448,7 +448,7 @@ class Refusals(BucketCase):
     def test_server_that_a_plain_one_overtakes_stops_and_keeps_its_data_to_itself(self):
         first = self.await_lead(self.server())
         add_rows(first.path("app.db"))
-        self.sluice("backup", "sync", "--url", first.url)
+        self.sluice("backup", "flush", "--url", first.url)
         plain = self.server(ephemeral=False)
         content = add_rows(plain.path("app.db"))
         plain.stop()
@@ -457,7 +457,7 @@ class Refusals(BucketCase):
         second = self.await_lead(self.server())
         self.assertEqual(dump(second.path("app.db")), content)
         add_rows(second.path("app.db"))
-        self.sluice("backup", "sync", "--url", second.url)
+        self.sluice("backup", "flush", "--url", second.url)
 
 
 class TwoMachines(BucketCase):
@@ -545,7 +545,7 @@ class TwoMachines(BucketCase):
 
     def test_sync_mode_changes_to_and_from_backup(self):
         for mode in ("quorum", "backup"):
-            self.sluice("sync-mode", "--url", self.first.url, mode)
+            self.sluice("cluster", "sync-mode", "--url", self.first.url, mode)
             primary = wait_until(lambda: next(filter(self.leads, (self.first, self.second)), None), 30, "a node leads")
             self.assertEqual(primary.status()["sync"]["mode"], mode)
             content = add_rows(primary.path("app.db"))

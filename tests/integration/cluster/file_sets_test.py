@@ -205,7 +205,7 @@ class Journals(FileSetCase):
         for name, make, changed in (("j.db", self.with_hot_journal, 0), ("w.db", self.with_wal, 50)):
             make(self.primary.path(name))
             self.expect(name, changed)
-            self.sluice("run", "--url", self.replica.url, "--halt", name, "--", sys.executable, "-c", program,
+            self.sluice("cluster", "run", "--url", self.replica.url, "--halt", name, "--", sys.executable, "-c", program,
                         self.replica.path(name), "UPDATE t SET text = 'changed' WHERE id = 200")
             self.expect(name, changed + 1)
             self.expect_writable(name)
@@ -599,7 +599,7 @@ class WithoutJournal(FileSetCase):
 
 class Import(FileSetCase):
     def run_import(self, path, name, code=0):
-        return self.sluice("import", "--url", self.primary.url, "--name", name, path, code=code)[1]
+        return self.sluice("db", "import", "--url", self.primary.url, "--name", name, path, code=code)[1]
 
     def test_side_files_are_included_and_unchanged(self):
         for name, make, suffix, changed in (("w.db", self.with_wal, "-wal", 50), ("j.db", self.with_hot_journal, "-journal", 0)):
@@ -614,7 +614,7 @@ class Import(FileSetCase):
         source = self.create(self.outside("a.db"))
         os.mkfifo(source + "-wal")
         os.symlink(self.root, self.outside("link"))
-        self.sluice("import", "--url", self.primary.url, source, environment={"TMPDIR": self.outside("link")})
+        self.sluice("db", "import", "--url", self.primary.url, source, environment={"TMPDIR": self.outside("link")})
         self.expect("a.db", 0)
 
     def test_source_in_use(self):

@@ -387,5 +387,5 @@ class Storage(FilesBackupCase):
         second.start()
         self.assertIn("has files that this node lacks, such as a", self.sync(second, code=1))
         self.assertEqual(os.listdir(self.restored_tree()), ["a"])
-        self.sluice("backup", "take-over", "--url", second.url)
+        self.sluice("repair", "backup", "--url", second.url)
         self.assertEqual(os.listdir(self.restored_tree()), ["b"])

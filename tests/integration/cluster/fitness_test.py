@@ -31,13 +31,13 @@ class Ephemeral(FitnessCase):
         key = self.key("key")
         old = self.await_lead(self.server(*key, with_app=True))
         send(old, "POST", "/one")
-        self.sluice("backup", "sync", "--url", old.url)
+        self.sluice("backup", "flush", "--url", old.url)
         keyless = self.server(with_app=True)
         self.await_member(keyless, old)
         self.await_unfit(keyless, "encrypted with the key")
         with self.assertRaisesRegex(TestFailure, "503.*cannot use the backup"):
             send(keyless, "GET", "/litefs/health")
-        self.assertIn("cannot lead now", self.sluice("promote", "--url", keyless.url, code=1)[1])
+        self.assertIn("cannot lead now", self.sluice("cluster", "promote", "--url", keyless.url, code=1)[1])
         send(old, "POST", "/two")
         old.stop()
         self.await_waiting(keyless)
@@ -68,7 +68,7 @@ class Members(FitnessCase):
     def primary_with_data(self, *flags):
         primary = self.await_lead(self.member(*flags))
         add_rows(primary.path("app.db"))
-        self.sluice("backup", "sync", "--url", primary.url)
+        self.sluice("backup", "flush", "--url", primary.url)
         return primary
 
     @staticmethod
@@ -143,7 +143,7 @@ class OtherCluster(FitnessCase):
         new.wait_ready()
         with self.assertRaisesRegex(TestFailure, "503"):
             send(new, "POST", "/stray")
-        self.assertIn("does not belong", self.sluice("forget", "--url", new.url, "nobody", code=3)[1])
+        self.assertIn("does not belong", self.sluice("cluster", "forget", "--url", new.url, "nobody", code=3)[1])
         self.assertFalse(os.path.exists(new.path("app.db")))
         self.assertEqual(send(other, "GET", "/")["notes"], ["other"])
         own.stop()

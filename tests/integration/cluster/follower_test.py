@@ -201,7 +201,7 @@ class Follower(FollowerCase):
             file.write(b"damage")
         follower.start()
         follower.wait_ready()
-        self.sluice("verify", "--repair", "--url", follower.url, "app.db")
+        self.sluice("db", "check", "--repair", "--url", follower.url, "app.db")
         self.assertEqual(dump(follower.path("app.db")), content)
 
     def test_refuses_the_data_directory_of_a_member_and_settings_that_write(self):
@@ -332,7 +332,7 @@ class Exclusion(BackupCase):
         self.sync(primary)
         shell(primary, "mv previews/b.db b.db; mv c.db previews/c.db")
         self.sluice("backup", "verify", "--url", primary.url)
-        self.assertIn("--backup-exclude", "".join(self.sluice("backup", "sync", "--url", primary.url, "previews/a.db", code=1)))
+        self.assertIn("--backup-exclude", "".join(self.sluice("backup", "flush", "--url", primary.url, "previews/a.db", code=1)))
         self.assertEqual({one["name"]: one["deleted"] for one in self.ranges("")}, {"b.db": False, "c.db": True})
         self.wipe(primary)
         primary.start()

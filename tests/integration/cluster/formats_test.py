@@ -122,7 +122,7 @@ class Encrypted(FormatCase):
     def test_every_journal_mode(self):
         self.start()
         self.write_shrink_and_rekey(("delete", "wal", "truncate", "persist", "memory", "off"))
-        self.assertIn("skipped", self.sluice("verify", "--integrity", "--url", self.primary.url, "wal")[0])
+        self.assertIn("skipped", self.sluice("db", "check", "--integrity", "--url", self.primary.url, "wal")[0])
 
     def test_quorum_commits(self):
         self.start(SYNC)
@@ -378,7 +378,7 @@ class IdleConnections(FormatCase):
         self.start()
         self.restart_with_forwarding(self.replica)
         self.connect_idle()
-        self.sluice("run", "--url", self.replica.url, "--halt", "a.db", "--",
+        self.sluice("cluster", "run", "--url", self.replica.url, "--halt", "a.db", "--",
                     "sqlite3", self.replica.path("a.db"), "UPDATE t SET x = 'new'")
         self.assertNotEqual(Path(self.path).read_bytes()[:100], self.header)
         self.assert_idle_connection_is_current()
@@ -406,7 +406,7 @@ class UntrustedSizes(FormatCase):
             self.assert_replica_has_at_most(mode, os.path.getsize(source))
             for node in (self.primary, self.replica):
                 self.assert_export_fails(node, mode, "is truncated")
-            self.assertIn("is truncated", self.sluice("branch", "--url", self.primary.url, mode, "copy", code=1)[1])
+            self.assertIn("is truncated", self.sluice("db", "branch", "--url", self.primary.url, mode, "copy", code=1)[1])
 
     def test_commit_frame_claims_more_pages(self):
         self.start()
@@ -446,7 +446,7 @@ class Imports(FormatCase):
         for name, mode, options in (("a", 0o600, ()), ("b", 0o600, ("--replace",)), ("c", 0o644, ())):
             source = self.database_file(name)
             os.chmod(source, mode)
-            self.sluice("import", "--url", node.url, *options, source)
+            self.sluice("db", "import", "--url", node.url, *options, source)
             self.assertEqual(os.stat(node.path(name)).st_mode & 0o777, mode)
 
     def test_damaged_target_is_replaced(self):

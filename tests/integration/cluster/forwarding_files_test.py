@@ -257,7 +257,7 @@ class Rollback(FilesCase):
         clients = [self.connection_process(node.path(DATABASE), timeout=60) for node in nodes]
         for client in clients:
             client.execute("INSERT INTO t(text) VALUES('before')")
-        self.sluice("promote", "--url", nodes[1].url)
+        self.sluice("cluster", "promote", "--url", nodes[1].url)
         for client in clients:
             client.execute("PRAGMA journal_mode=DELETE", "INSERT INTO t(text) VALUES('after')")
         self.expect_rows(nodes[::-1], 104)
@@ -283,7 +283,7 @@ class Rollback(FilesCase):
         self.create(nodes, "delete")
         client = self.connection_process(nodes[1].path(DATABASE))
         client.execute("PRAGMA cache_size=10", "BEGIN", SPILL)
-        self.sluice("promote", "--url", nodes[1].url)
+        self.sluice("cluster", "promote", "--url", nodes[1].url)
         self.assertRaises(sqlite3.OperationalError, client.execute, "COMMIT")
         self.open(nodes[1]).execute("INSERT INTO t(text) VALUES('after')")
         self.expect_rows(nodes[::-1], 101)
@@ -475,7 +475,7 @@ class Copies(FilesCase):
         before = count(primary.path(DATABASE))
         self.assertRaisesRegex(OSError, "Read-only", shutil.copyfile, source, replica.path(DATABASE))
         self.assertRaisesRegex(OSError, "Read-only", os.truncate, replica.path(DATABASE), 0)
-        self.assertIn("sluice import", replica.log_tail())
+        self.assertIn("sluice db import", replica.log_tail())
         self.expect_rows([primary, replica], before)
         shutil.copyfile(source, replica.path("new.db"))  # an ordinary file, until SQLite opens it on the primary
         self.assertEqual(count(primary.path("new.db")), 7)

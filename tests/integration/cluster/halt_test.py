@@ -1,4 +1,4 @@
-"""Tests `sluice run --halt` with a primary that does not forward: a replica keeps one database's write token (decision 0023)."""
+"""Tests `sluice cluster run --halt` with a primary that does not forward: a replica keeps one database's write token (decision 0023)."""
 
 import glob
 import json
@@ -58,13 +58,13 @@ signal.sigwait({signal.SIGUSR1})
 
 
 class Halted:
-    """`sluice run --halt DATABASE -- writer` beside a node."""
+    """`sluice cluster run --halt DATABASE -- writer` beside a node."""
 
     def __init__(self, case, node, database, first=0, rows=0, pause=0.0, synchronous="NORMAL", program=WRITER):
         self.log = os.path.join(case.root, f"halted-{first}.log")
         with as_root(), open(self.log, "wb") as out:
             self.process = subprocess.Popen(
-                DIE_WITH_PARENT + [BINARY, "run", "--url", node.url, "--halt", database, "--", *user_prefix(case.user),
+                DIE_WITH_PARENT + [BINARY, "cluster", "run", "--url", node.url, "--halt", database, "--", *user_prefix(case.user),
                                    sys.executable, "-c", program, node.path(database), str(first), str(rows), str(pause), synchronous],
                 stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT)
         case.addCleanup(self.kill)
@@ -158,7 +158,7 @@ class Commits(HaltCase):
         program = (f"import sqlite3; db = sqlite3.connect({holder.path('app.db')!r}, isolation_level=None);"
                    f" db.execute('PRAGMA cache_size=50'); db.executescript({script!r});"
                    " print(db.execute('SELECT count(*) FROM big').fetchone()[0])")
-        out, _ = self.sluice("run", "--url", holder.url, "--halt", "app.db", "--", sys.executable, "-c", program, seconds=120)
+        out, _ = self.sluice("cluster", "run", "--url", holder.url, "--halt", "app.db", "--", sys.executable, "-c", program, seconds=120)
         self.assertEqual(out.strip(), "10000")
         self.expect_equal((primary, holder, other), "app.db", 100)
 
@@ -198,9 +198,9 @@ class Writers(HaltCase):
         for n in range(20):
             beside.execute("INSERT INTO t VALUES(?, 'beside')", (2000 + n,))
         beside.close()
-        _, error = self.sluice("run", "--url", holder.url, "--halt", "app.db", "--", "true", code=1)
+        _, error = self.sluice("cluster", "run", "--url", holder.url, "--halt", "app.db", "--", "true", code=1)
         self.assertIn("another program", error)
-        self.sluice("run", "--url", other.url, "--halt", "app.db", "--", "true")
+        self.sluice("cluster", "run", "--url", other.url, "--halt", "app.db", "--", "true")
         self.assertEqual(halted.done(), 60)
         self.assertEqual(halted.wait(), 0)
         self.expect_equal((primary, holder, other), "app.db", 180)
@@ -314,7 +314,7 @@ class Ends(HaltCase):
         nodes = self.pair()
         self.make(nodes[0], "app.db")
         for node in nodes:
-            out, error = self.sluice("run", "--url", node.url, "--halt", "app.db", "--", "echo", "there", code=1)
+            out, error = self.sluice("cluster", "run", "--url", node.url, "--halt", "app.db", "--", "echo", "there", code=1)
             self.assertEqual(out, "")
             self.assertIn("--replica-writes forward", error)
 

@@ -58,7 +58,7 @@ class FormerPrimary(ClusterCase):
         for statement in ("PRAGMA cache_size=2", "BEGIN", "CREATE TABLE t AS SELECT randomblob(100000)", "ROLLBACK"):
             client.execute(statement)
         wait_until(lambda: HandoffCase.counts_on_replica(primary), 30, "the replica is in sync")
-        self.sluice("promote", "--url", replica.url)
+        self.sluice("cluster", "promote", "--url", replica.url)
         primary.wait_ready(20)
         self.assertFalse(primary.is_primary())
 
@@ -94,7 +94,7 @@ class Elected(HandoffCase):
         self.assertEqual(count(self.replica.path("app.db")), 3)
 
     def test_promote_waits_for_the_last_commit(self):
-        self.sluice("promote", "--url", self.replica.url)
+        self.sluice("cluster", "promote", "--url", self.replica.url)
         self.assert_replica_leads_with_the_last_commit()
 
     def test_stop_that_cannot_hand_over_names_the_database_and_fails(self):

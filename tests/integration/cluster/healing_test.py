@@ -207,7 +207,7 @@ class StoreOutage(HealingCase):
 
 class SyncMode(HealingCase):
     def set_mode(self, mode, code=0):
-        return "".join(self.sluice("sync-mode", mode, "--url", self.nodes[-1].url, code=code))
+        return "".join(self.sluice("cluster", "sync-mode", mode, "--url", self.nodes[-1].url, code=code))
 
     def expect_a_commit_without_replicas(self, primary, succeeds):
         with contextlib.ExitStack() as stack, contextlib.closing(connect(primary.path("a.db"))) as db:
@@ -272,10 +272,10 @@ class Membership(HealingCase):
         for size in (3, 5):
             self.grow(size)
             self.assertEqual(self.first.status()["databases"][0]["members_needed"], size // 2 + 1)
-        self.assertIn("no member nobody", self.sluice("forget", "nobody", "--url", self.first.url, code=1)[1])
+        self.assertIn("no member nobody", self.sluice("cluster", "forget", "nobody", "--url", self.first.url, code=1)[1])
         while len(self.nodes) > 1:
             node = self.nodes.pop()
-            self.sluice("forget", node.name, "--url", node.url)
+            self.sluice("cluster", "forget", node.name, "--url", node.url)
             self.expect_commits()
             self.assertEqual(self.members(), {node.name for node in self.nodes})
             node.stop()
@@ -286,7 +286,7 @@ class Membership(HealingCase):
         self.grow(3)
         for node in self.nodes[1:]:
             node.kill()
-        self.sluice("promote", "--force", "--url", self.first.url)
+        self.sluice("cluster", "promote", "--force", "--url", self.first.url)
         self.assertEqual(self.members(), {self.first.name})
         self.expect_commits()
 
@@ -299,7 +299,7 @@ class Membership(HealingCase):
         for node in self.nodes[:2]:
             node.kill()
         wait_until(lambda: survivor.status()["election"]["state"] == "stale", 60, survivor.log_tail)
-        self.sluice("promote", "--force", "--url", survivor.url)
+        self.sluice("cluster", "promote", "--force", "--url", survivor.url)
         with contextlib.closing(connect(survivor.path("a.db"))) as db:
             db.execute("INSERT INTO t(text) VALUES('alone')")
         expected = {survivor.name, self.add_node().name, self.add_node().name}

@@ -327,7 +327,7 @@ class InUse(IdentityCase):
             open(primary.path(name), "ab").close()  # as programs do to create a missing file
             db.execute(WRITE)
             self.converged(primary, replica, name, ["a old", "added", "added"])
-        self.assertIn("sluice import --replace", primary.log_tail())
+        self.assertIn("sluice db import --replace", primary.log_tail())
 
     def test_they_work_right_after_the_last_connection_has_closed(self):
         primary, replica = self.pair()
@@ -448,7 +448,7 @@ class Schema(IdentityCase):
         with as_root():
             shutil.copyfile(self.backup(), os.path.join(primary.data, "fs", "a.db"))
         primary.start()
-        self.sluice("adopt", "--url", primary.url, "a.db")
+        self.sluice("repair", "adopt", "--url", primary.url, "a.db")
         self.converged(primary, replica, "a.db", ["a new"])
         self.assert_fenced(reader)
         reader.close()
@@ -473,8 +473,8 @@ class Schema(IdentityCase):
         behind.stop()
         behind.port = primary.port
         behind.start()
-        wait_until(lambda: "sluice follow" in replica.log_tail(), 20, "the refusal of the older primary")
-        self.sluice("follow", "--force", "--url", replica.url)
+        wait_until(lambda: "sluice repair rejoin" in replica.log_tail(), 20, "the refusal of the older primary")
+        self.sluice("repair", "rejoin", "--force", "--url", replica.url)
         self.converged(behind, replica, "schema.db", ["a new"])
         self.converged(behind, replica, "rows.db", ["a old"])
         self.assertEqual(values(kept), ["a old"])

@@ -70,7 +70,7 @@ class EveryStore:
         nodes = self.cluster()
         for turn in range(1, 10):
             try:
-                self.sluice("promote", "--url", nodes[turn % 3].url, seconds=90)
+                self.sluice("cluster", "promote", "--url", nodes[turn % 3].url, seconds=90)
             except AssertionError as error:
                 self.fail("\n".join([str(error), *(node.log_tail(40) for node in nodes)]))
         for node in nodes[1:]:
@@ -178,7 +178,7 @@ class OnMinio(Conformance, EveryStore, StoreCase):
         self.flags = ["--lease", "s3", "--backup", self.store.url("app")]
         nodes = self.cluster()
         nodes[1].promote()
-        self.sluice("backup", "sync", "--url", nodes[1].url)
+        self.sluice("backup", "flush", "--url", nodes[1].url)
         self.sluice("backup", "verify", "--url", nodes[1].url)
         report = self.sluice("doctor", "--data", self.root + "/other", "--listen", "127.0.0.1:20299", *self.flags, self.root + "/mount")[0]
         self.assertIn("conditional writes work", report)

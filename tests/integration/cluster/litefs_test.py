@@ -72,8 +72,8 @@ class DropIn(LitefsCase):
         for ignored in "fuse.debug", "LITEFS_CLOUD_TOKEN", "backup.auth-token", "the LiteFS flag -skip-unmount":
             self.assertIn("warning: " + ignored, node.log_tail())
         self.assertNotIn("hidden", node.log_tail())
-        self.sluice("run", "-url", node.url, "-if-candidate", "--", "true", code=1, environment={"SLUICE_TOKEN": "wrong"})
-        self.sluice("run", "-url", node.url, "-if-candidate", "-promote", "-v", "--", "true", environment={"SLUICE_TOKEN": "secret"})
+        self.sluice("cluster", "run", "-url", node.url, "-if-candidate", "--", "true", code=1, environment={"SLUICE_TOKEN": "wrong"})
+        self.sluice("cluster", "run", "-url", node.url, "-if-candidate", "-promote", "-v", "--", "true", environment={"SLUICE_TOKEN": "secret"})
 
         node = self.litefs("open", BASE, SLUICE_INSECURE="true")
         node.wait_ready()
@@ -90,7 +90,7 @@ class DropIn(LitefsCase):
         os.symlink(replica.path("a.db"), path)
         # The replica forwards the write even without a halt, so only the primary's lock shows one.
         script = f"sqlite3 {primary.path('a.db')} 'BEGIN IMMEDIATE' 2>&1 | grep -q locked && sqlite3 {path} 'DELETE FROM t'"
-        self.sluice("run", "-url", replica.url, "-with-halt-lock-on", path, "--", "sh", "-c", script)
+        self.sluice("cluster", "run", "-url", replica.url, "-with-halt-lock-on", path, "--", "sh", "-c", script)
         self.assertEqual(count(primary.path("a.db")), 0)
 
     def test_failed_start_waits_without_exit_on_error(self):
@@ -113,14 +113,14 @@ class DropIn(LitefsCase):
             for suffix, part in (("", "database"), ("-wal", "wal")):
                 shutil.copy(f"{self.root}/wal.db{suffix}", f"{old}/dbs/wal.db/{part}")
         node = self.node("primary")
-        self.sluice("import", "-url", node.url, old)
+        self.sluice("db", "import", "-url", node.url, old)
         self.assertEqual((count(node.path("plain.db")), count(node.path("wal.db"))), (7, 10))
         with contextlib.closing(connect(node.path("wal.db"))) as db:
             fill(db, 1, start=10)
         for part in ("/dbs", "/dbs/wal.db", "/dbs/wal.db/database"):
-            self.assertIn("contains dbs/", self.sluice("import", "-url", node.url, old + part, code=1)[1])
+            self.assertIn("contains dbs/", self.sluice("db", "import", "-url", node.url, old + part, code=1)[1])
         no_room_for_a_copy = {"TMPDIR": self.root + "/missing"}
-        self.assertIn("skipped wal.db", self.sluice("import", "-url", node.url, old, environment=no_room_for_a_copy)[0])
+        self.assertIn("skipped wal.db", self.sluice("db", "import", "-url", node.url, old, environment=no_room_for_a_copy)[0])
         self.assertEqual(count(node.path("wal.db")), 11)
         self.assertEqual((os.listdir(old), sorted(os.listdir(old + "/dbs/wal.db"))), (["dbs"], ["database", "ltx", "wal"]))
 
@@ -143,7 +143,7 @@ class DropIn(LitefsCase):
             write_ltx_file(f"{old}/dbs/{name}/ltx", 10, before, after, is_compressed="lz4" in name)
         os.truncate(max(pathlib.Path(old, "dbs/cut.db/ltx").iterdir()), 100)
         node = self.node("primary")
-        errors = self.sluice("import", "-url", node.url, old, code=1)[1]
+        errors = self.sluice("db", "import", "-url", node.url, old, code=1)[1]
         for name in halves:
             self.assertIn(name + ": its content does not match", errors)
         self.assertIn(".ltx is damaged", errors)

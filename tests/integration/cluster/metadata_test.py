@@ -227,7 +227,7 @@ class Permissions(MetadataCase):
         create(primary, "old.db", 0o640)
         source = self.database_file("source.db")
         for name in ("old.db", "new.db", "new/nested.db"):
-            self.sluice("import", "--replace", "--name", name, source, environment={"SLUICE_URL": primary.url})
+            self.sluice("db", "import", "--replace", "--name", name, source, environment={"SLUICE_URL": primary.url})
             insert(primary, name)
         self.assert_same_tree(primary, replica)
         self.assertEqual(attributes(replica.path("old.db")), (USER, USER, "-rw-r-----"))
@@ -376,7 +376,7 @@ class ReadOnlyUser(MetadataCase):
         second.promote()
         insert(second, "written.db")  # the reader's lock keeps the WAL from being removed
         first.wait_ready()
-        self.sluice("run", "--url", first.url, "--halt", "halted.db", "--",
+        self.sluice("cluster", "run", "--url", first.url, "--halt", "halted.db", "--",
                     "sqlite3", first.path("halted.db"), "INSERT INTO t DEFAULT VALUES")
         first.promote()
         second.wait_ready()

@@ -105,7 +105,7 @@ class Asynchronous(ClusterCase):
         for _ in range(3):
             self.primary.stop()
             self.primary.start()
-        self.sluice("promote", "--force", "--url", self.first.url)
+        self.sluice("cluster", "promote", "--force", "--url", self.first.url)
         self.leader(self.nodes[1:])
         write(self.primary, 10)
         self.move(self.primary)

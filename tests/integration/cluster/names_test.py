@@ -48,10 +48,10 @@ class Names(ClusterCase):
         source, copy = self.database_file("source.db"), os.path.join(self.root, "copy")
         output = ""
         for name in NAMES:
-            output += self.sluice("import", "--url", node.url, "--name=" + name, source)[0]
-            output += self.sluice("export", "--url", node.url, "--force", "--name=" + name, copy)[0]
-            output += self.sluice("verify", "--url", node.url, "--integrity", "--", name)[0]
-        output += self.sluice("verify", "--url", node.url, "no\nbreak", code=1)[1]
+            output += self.sluice("db", "import", "--url", node.url, "--name=" + name, source)[0]
+            output += self.sluice("db", "export", "--url", node.url, "--force", "--name=" + name, copy)[0]
+            output += self.sluice("db", "check", "--url", node.url, "--integrity", "--", name)[0]
+        output += self.sluice("db", "check", "--url", node.url, "no\nbreak", code=1)[1]
         output += self.sluice("status", "--url", node.url)[0] + node.log_tail(1000)
         self.assertNotRegex(output, "\x1b|\nbreak")
         series = [line.rsplit(" ", 1)[0] for line in node.get("/metrics")[1].decode().split("\n")
@@ -72,7 +72,7 @@ class Names(ClusterCase):
         settled_position(new, old, LONG, 10)
         reports = wait_until(lambda: json.loads(old.get("/v1/diverged")[1]), 10, "a report")
         copy = os.path.join(self.root, "copy")
-        self.sluice("diverged", "export", "--url", old.url, LONG, reports[0]["id"], copy)
+        self.sluice("repair", "diverged", "export", "--url", old.url, LONG, reports[0]["id"], copy)
         with as_root():
             self.assertEqual(count(copy), 6)
 

@@ -25,14 +25,14 @@ class UnreachableMember(HealingCase):
     def test_is_neither_promoted_nor_ready_for_a_rolling_restart(self):
         moved = self.nodes[1]
         self.network.close_port(1, moved.port)
-        _, refusal = self.sluice("promote", "--url", self.first.url, moved.name, code=1)
+        _, refusal = self.sluice("cluster", "promote", "--url", self.first.url, moved.name, code=1)
         self.assertIn("node0 cannot connect to node1", refusal)
         wait_until(lambda: b"cannot connect to node1" in moved.get("/v1/ready?reachable=1")[1], 30, "the probe names the obstacle")
         self.assertEqual(moved.get("/v1/ready")[0], 200)
 
         self.network.heal()
         self.network.cut(1, 2)
-        _, refusal = self.sluice("promote", "--url", self.first.url, moved.name, code=1)
+        _, refusal = self.sluice("cluster", "promote", "--url", self.first.url, moved.name, code=1)
         self.assertIn("node2 cannot connect to node1", refusal)
         self.expect_no_interruption()
 

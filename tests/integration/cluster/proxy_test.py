@@ -120,7 +120,7 @@ class Routing(ProxyCase):
         self.assertIn(b'sluice_proxy_requests_total{outcome="forwarded"} 4', replica.get("/metrics")[1])
 
     def test_chain_of_replicas_with_tls(self):
-        self.sluice("cert", self.root + "/tls", "127.0.0.1")
+        self.sluice("cluster", "cert", self.root + "/tls", "127.0.0.1")
         nodes = []
         for name in ("primary", "middle", "edge"):
             nodes.append(self.proxied(name, nodes[-1].url if nodes else None, ["--set", "proxy.position-timeout=60s"], self.root + "/tls"))
@@ -382,7 +382,7 @@ class Failures(ProxyCase):
                 # It takes over by itself only if the primary had already recorded it as in sync.
                 wait_until(lambda: new.is_primary() or new.status()["election"]["state"] == "stale", 60, new.log_tail)
                 if not new.is_primary():
-                    self.sluice("promote", "--force", "--url", new.url)
+                    self.sluice("cluster", "promote", "--force", "--url", new.url)
                 lost.result()
         finally:
             old.resume()

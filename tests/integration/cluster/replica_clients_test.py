@@ -58,7 +58,7 @@ class Watchers(ClusterCase):
         old, new = self.elected_pair()
         watch = Watch(self, old.mount)
         new.promote()
-        self.sluice("import", "--url", new.url, "--name", "a.db", self.database_file("source.db"))
+        self.sluice("db", "import", "--url", new.url, "--name", "a.db", self.database_file("source.db"))
         wait_until(lambda: "a.db-pos" in watch.modified(), 20, "an event")
         self.assertEqual(count(old.path("a.db")), 100)
 

@@ -71,7 +71,7 @@ class TwoNodes(ClusterCase):
             settled_position(primary, replica, "big.db")
         self.assertEqual(count(replica.path("big.db")), 10005)
         for node in (primary, replica):
-            self.sluice("verify", "--url", node.url, "big.db")
+            self.sluice("db", "check", "--url", node.url, "big.db")
 
     def test_status_of_primary_and_replica(self):
         primary, replica = self.pair()

@@ -75,7 +75,7 @@ class AfterHalt(RestoreCase):
     def change_under_halt(self, name):
         self.restart_with_forwarding(self.replica)
         program = "import sqlite3, sys; sqlite3.connect(sys.argv[1], isolation_level=None).execute(sys.argv[2])"
-        self.sluice("run", "--url", self.replica.url, "--halt", name, "--", sys.executable, "-c", program,
+        self.sluice("cluster", "run", "--url", self.replica.url, "--halt", name, "--", sys.executable, "-c", program,
                     self.replica.path(name), change(40))
 
     def test_restore_after_a_crash(self):
@@ -101,8 +101,8 @@ class AfterHalt(RestoreCase):
 
 class UnreadableDestination(RestoreCase):
     def restore(self, name, backup):
-        self.sluice("import", "--url", self.primary.url, "--name", name, backup, code=1)
-        self.sluice("import", "--url", self.primary.url, "--replace", "--name", name, backup)
+        self.sluice("db", "import", "--url", self.primary.url, "--name", name, backup, code=1)
+        self.sluice("db", "import", "--url", self.primary.url, "--replace", "--name", name, backup)
         self.expect(name, 50)
         self.expect_writable(name)
 
@@ -129,7 +129,7 @@ class UnreadableDestination(RestoreCase):
         notes.write_text("text", encoding="utf-8")
         os.link(notes, path)
         backup = self.with_wal(self.outside("backup.db"))
-        _, error = self.sluice("import", "--url", self.primary.url, "--replace", "--name", "former", backup, code=1)
+        _, error = self.sluice("db", "import", "--url", self.primary.url, "--replace", "--name", "former", backup, code=1)
         self.assertIn("choose another name", error)
         self.assertEqual(notes.read_text(encoding="utf-8"), "text")
 
@@ -144,7 +144,7 @@ class OtherPageSize(RestoreCase):
         self.replicated("a.db", "wal")
         self.connection_process(self.primary.path("a.db")).execute(CHANGED)
         backup = self.database_file("backup.db", page_size=8192)
-        _, error = self.sluice("import", "--url", self.primary.url, "--replace", "--name", "a.db", backup, code=1)
+        _, error = self.sluice("db", "import", "--url", self.primary.url, "--replace", "--name", "a.db", backup, code=1)
         self.assertIn("PRAGMA page_size=4096", error)
         self.assertEqual(error.count("sluice:"), 1)
         self.expect("a.db", 0)
@@ -158,9 +158,9 @@ class OtherPageSize(RestoreCase):
             return self.sluice("status", "--url", self.primary.url)[0]
 
         wait_until(lambda: "another page size" in status(), 20, status)
-        _, error = self.sluice("verify", "--url", self.primary.url, "a.db", code=1)
+        _, error = self.sluice("db", "check", "--url", self.primary.url, "a.db", code=1)
         self.assertIn("not replicated", error)
-        _, error = self.sluice("import", "--url", self.primary.url, "--replace", "--name", "a.db", self.database_file("other.db"), code=1)
+        _, error = self.sluice("db", "import", "--url", self.primary.url, "--replace", "--name", "a.db", self.database_file("other.db"), code=1)
         self.assertIn("belongs to another database", error)
         os.unlink(path + "-wal")
         self.expect("a.db", 0)

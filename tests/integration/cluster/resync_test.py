@@ -116,16 +116,16 @@ class Resync(ClusterCase):
         fill(db, 3000)
         settled_position(primary, replica, "a.db")
         self.flip(replica, 2, 9, 30)
-        self.sluice("verify", "a.db", "--url", replica.url, code=1)
-        out, _ = self.sluice("verify", "--repair", "a.db", "--url", replica.url)
+        self.sluice("db", "check", "a.db", "--url", replica.url, code=1)
+        out, _ = self.sluice("db", "check", "--repair", "a.db", "--url", replica.url)
         self.assertRegex(out, r"a\.db: ok, .*3 pages repaired")
-        self.sluice("verify", "a.db", "--url", replica.url)
+        self.sluice("db", "check", "a.db", "--url", replica.url)
         self.assertEqual(count(replica.path("a.db")), 3000)
-        _, err = self.sluice("verify", "--repair", "a.db", "--url", primary.url, code=1)
+        _, err = self.sluice("db", "check", "--repair", "a.db", "--url", primary.url, code=1)
         self.assertIn("export the database there and import it here", err)
         primary.stop()
         flip(replica, "a.db", 50)  # not one of those that are in the WAL now
-        _, err = self.sluice("verify", "--repair", "a.db", "--url", replica.url, code=3)
+        _, err = self.sluice("db", "check", "--repair", "a.db", "--url", replica.url, code=3)
         self.assertIn("not connected", err)
 
 

@@ -179,7 +179,7 @@ class Handoff(SingleAppCase):
             self.run_app(node)
             node.extra += ["--run-on", ("primary", "all")[node.number]]
         self.start_cluster(size=2, prepare=prepare)
-        self.assertIn("several instances", str(self.problems(self.nodes[0])))
+        self.assertIn("several copies", str(self.problems(self.nodes[0])))
 
     def test_static_replica_is_a_standby(self):
         primary, replica = (self.node(name, extra=ON_PRIMARY, start=False) for name in ("primary", "replica"))
@@ -295,7 +295,7 @@ class Health(SingleAppCase):
         epoch = second.status()["epoch"]
         wait_until(lambda: "5 times in a row" in second.status()["application"].get("cause", ""), 60, "it outlasts the grace of a new primary")
         self.assertEqual((second.status()["role"], second.status()["epoch"]), ("primary", epoch))
-        self.assertIn("no other member", self.sluice("promote", "--other", "--url", second.url, code=1)[1])
+        self.assertIn("no other member", self.sluice("cluster", "promote", "--other", "--url", second.url, code=1)[1])
         os.unlink(self.root + "/broken-node1")
         self.assertEqual(send(first, "GET", "/")["node"], "node1")
 
@@ -325,7 +325,7 @@ class Health(SingleAppCase):
         self.start_process(self.app_command(first))
         wait_until(lambda: first.status()["application"]["state"] == "running", 30, "the node notices its application")
         self.wait_until_whole()
-        self.sluice("promote", "--other", "--url", third.url)
+        self.sluice("cluster", "promote", "--other", "--url", third.url)
         self.assertEqual(self.primary(), first)
         self.wait_until_whole()
         self.assertEqual(second.status()["application"]["state"], "failing")
@@ -346,7 +346,7 @@ class OtherContainer(SingleAppCase):
     def start_runner(self, node, propagation="slave"):
         """The runner is process 1 of its own namespace, as in a pod."""
         container = subprocess.Popen([*DIE_WITH_PARENT, "unshare", "--pid", "--kill-child", "--mount-proc", "--propagation", propagation,
-                                      BINARY, "run", "--socket", node.socket, "--", *self.app_command(node)])
+                                      BINARY, "cluster", "run", "--socket", node.socket, "--", *self.app_command(node)])
         self.addCleanup(container.wait)
         self.addCleanup(container.kill)
         return container
@@ -366,7 +366,7 @@ class OtherContainer(SingleAppCase):
         first, second = self.nodes
         container = self.start_runner(second)
         self.assertEqual(send(first, "POST", "/one")["node"], "node1")
-        self.assertIn("no `sluice run` answers", str(self.problems(second)))
+        self.assertIn("no `sluice cluster run` answers", str(self.problems(second)))
 
         self.start_runner(first)
         wait_until(lambda: not self.problems(second), 30, lambda: self.problems(second))

@@ -1,4 +1,4 @@
-"""`sluice init`, and commands that find their node (decision 0040)."""
+"""`sluice cluster init`, and commands that find their node (decision 0040)."""
 
 import grp
 import json
@@ -19,7 +19,7 @@ class Init(ClusterCase):
     user = ROOT
 
     def init(self, *hosts, backup="s3://bucket/prod", owner="33:33", extra=(), command=("--", "app"), code=0):
-        return self.sluice("init", self.root + "/cluster", *hosts, "--backup", backup, "--owner", owner, *extra, *command, code=code)[1]
+        return self.sluice("cluster", "init", self.root + "/cluster", *hosts, "--backup", backup, "--owner", owner, *extra, *command, code=code)[1]
 
     def files(self):
         top = pathlib.Path(self.root, "cluster")
@@ -31,9 +31,9 @@ class Init(ClusterCase):
         with open(self.root + "/cluster/10.0.0.2/sluice.yml", "a", encoding="ascii") as config:
             config.write("local: cache\n")
         before = self.files()
-        self.sluice("init", self.root + "/cluster")
+        self.sluice("cluster", "init", self.root + "/cluster")
         self.assertEqual(self.files(), before)
-        self.sluice("init", self.root + "/cluster", "a", "10.0.0.2", "fd00::3")
+        self.sluice("cluster", "init", self.root + "/cluster", "a", "10.0.0.2", "fd00::3")
         self.assertRegex(self.files()["fd00::3/sluice.yml"], r'(?s)advertise-url: "https://\[fd00::3\]:20202".*local: cache')
         self.init("a", "10.0.0.2", "fd00::3", owner="1:1", extra=["--force"])
         after = self.files()
@@ -51,7 +51,7 @@ class Init(ClusterCase):
         keyboard, terminal = os.openpty()
         with open(keyboard, "wb", 0) as keys, open(terminal, "rb") as stdin:
             keys.write(b"none\n/ready\n")
-            subprocess.run([BINARY, "init", self.root + "/asked", "a", "b", "--backup", "s3://bucket/prod", "--owner", "33:33", *proxy, "--", "app"],
+            subprocess.run([BINARY, "cluster", "init", self.root + "/asked", "a", "b", "--backup", "s3://bucket/prod", "--owner", "33:33", *proxy, "--", "app"],
                            stdin=stdin, capture_output=True, check=True, timeout=60)
         self.assertRegex(pathlib.Path(self.root, "asked/a/sluice.yml").read_text(), 'health-check: "?/ready')
 
@@ -60,7 +60,7 @@ class Init(ClusterCase):
         path = pathlib.Path(self.root, "cluster/a/sluice.yml")
         edited = path.read_text().replace("sync-wait: response", "sync-wait: commit  # for SSH").replace("backup:\n", "backup:\n  retention: 30d\n")
         path.write_text(edited + "# caches\nlocal:\n  - cache\n")
-        self.sluice("init", self.root + "/cluster", "--proxy-target", "127.0.0.1:4000", "--owner", "app")
+        self.sluice("cluster", "init", self.root + "/cluster", "--proxy-target", "127.0.0.1:4000", "--owner", "app")
         self.assertEqual(path.read_text(), edited.replace(":3000", ":4000").replace('"33:33"', '"app"').replace("id 33", "id app") + "# caches\nlocal:\n  - cache\n")
         self.assertIn("A=1 2", edited)
 
@@ -153,12 +153,12 @@ class LocalNode(ClusterCase):
     def test_command_finds_the_address_and_the_credentials(self):
         first = self.node_with_token("first")
         self.assertEqual({self.found_mount(), self.found_mount("--url", f"http://localhost:{first.port}")}, {first.mount})
-        self.sluice("cert", self.root + "/tls", "127.0.0.1")
+        self.sluice("cluster", "cert", self.root + "/tls", "127.0.0.1")
         second = self.node("second", start=False)
         second.use_tls(self.root + "/tls")
         second.start()
         self.assertIn(second.url, self.sluice("status")[0])
-        self.assertIn(second.url, self.sluice("backup", "sync", code=1)[1])
+        self.assertIn(second.url, self.sluice("backup", "flush", code=1)[1])
         self.assertEqual([self.found_mount("--url", node.url) for node in (first, second)], [first.mount, second.mount])
         first.kill()
         self.assertEqual(self.found_mount(), second.mount)
@@ -169,7 +169,7 @@ class LocalNode(ClusterCase):
         out, err = self.sluice("mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount, "--",
                                "sh", "-c", f"env >&2; {BINARY} status --json", environment={"SLUICE_TOKEN": "hidden-token"})
         self.assertEqual(json.loads(out)["mount"], node.mount)
-        self.assertNotIn("hidden-token", err + self.sluice("run", "--", "env", environment={"SLUICE_TOKEN": "hidden-token"})[0])
+        self.assertNotIn("hidden-token", err + self.sluice("cluster", "run", "--", "env", environment={"SLUICE_TOKEN": "hidden-token"})[0])
 
     def test_token_reaches_no_other_user_or_address(self):
         node = self.node_with_token("node")

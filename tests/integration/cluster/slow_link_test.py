@@ -132,7 +132,7 @@ class ElectedCase(ClusterCase):
         self.store.start()
         for one, other in itertools.combinations(range(size + 1), 2):
             SlowLink(self.network, one, other, round_trip_s / 2, megabits)
-        self.sluice("cert", self.root + "/tls", *map(self.network.address, range(size)))
+        self.sluice("cluster", "cert", self.root + "/tls", *map(self.network.address, range(size)))
         self.nodes = [ClusterNode(BINARY, self.root, self.network, self.store, number, flags) for number in range(size)]
         for node in self.nodes:
             self.addCleanup(node.close)
@@ -151,7 +151,7 @@ class ElectedCase(ClusterCase):
                    90, primary.log_tail)
 
     def promote(self, node, seconds=90):
-        self.sluice("promote", "--url", node.url, *tls_flags(self.root + "/tls"), seconds=seconds)
+        self.sluice("cluster", "promote", "--url", node.url, *tls_flags(self.root + "/tls"), seconds=seconds)
 
     def logs(self):
         return "\n".join(node.log_tail(60) for node in self.nodes)

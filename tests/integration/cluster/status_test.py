@@ -120,7 +120,7 @@ class Progress(ClusterCase):
         source = self.database_file("a.db", rows=5000)
         self.assertRegex(self.on_terminal("import", *url, source), r"a\.db: uploading \[#* *\] +\d+ % of \S+ KiB")
         self.assertRegex(self.on_terminal("export", *url, "--name", "a.db", self.root + "/copy.db"), r"downloading \[#* *\] +\d+ % of")
-        self.assertEqual(self.sluice("import", *url, "--replace", source)[1], "")
+        self.assertEqual(self.sluice("db", "import", *url, "--replace", source)[1], "")
 
         # A transaction that has written to the file holds the verification up until the bar has appeared.
         db = connect(node.path("a.db"))

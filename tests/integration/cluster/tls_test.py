@@ -22,7 +22,7 @@ class TlsCase(ClusterCase):
     def setUp(self):
         super().setUp()
         self.tls = self.root + "/tls"
-        self.sluice("cert", self.tls, "127.0.0.1")
+        self.sluice("cluster", "cert", self.tls, "127.0.0.1")
 
     def tls_node(self, name, primary=None, certificate="node", extra=()):
         node = self.node(name, primary, extra, start=False)
@@ -75,7 +75,7 @@ class Certificates(TlsCase):
         self.expect_refusal("expired", "has expired")
 
     def test_foreign_certificate(self):
-        self.sluice("cert", self.tls + "/other", "127.0.0.1")
+        self.sluice("cluster", "cert", self.tls + "/other", "127.0.0.1")
         self.expect_refusal("other/node", "is not signed by a trusted authority")
 
     def test_missing_certificate(self):
@@ -119,7 +119,7 @@ class Certificates(TlsCase):
         problem = "lacks the advertised host node1"
         self.assertRegex(self.sluice(*doctor, code=1)[0], "ERROR +security .*" + problem)
         self.assertIn(problem.encode(), node.get("/v1/cluster")[1])
-        self.sluice("cert", self.tls, "127.0.0.1", "node1", "--force")
+        self.sluice("cluster", "cert", self.tls, "127.0.0.1", "node1", "--force")
         node.process.send_signal(signal.SIGHUP)
         self.sluice(*doctor)
         wait_until(lambda: problem.encode() not in node.get("/v1/cluster")[1], 30, "the node uses the new certificate")
@@ -130,7 +130,7 @@ class Certificates(TlsCase):
         self.addCleanup(store.kill)
         store.start()
         right, wrong = nodes = [ClusterNode(BINARY, self.root, network, store, number) for number in range(2)]
-        self.sluice("cert", "--force", self.tls, right.host)
+        self.sluice("cluster", "cert", "--force", self.tls, right.host)
         for node in nodes:
             self.addCleanup(node.close)
             node.use_tls(self.tls)
@@ -144,12 +144,12 @@ class Certificates(TlsCase):
         for node, text in (wrong, problem), (right, f"{wrong.url} runs, but its certificate is not valid"):
             wait_until(lambda node=node, text=text: text.encode() in node.get("/v1/cluster")[1], 30, node.log_tail)
             self.assertNotIn("--force", node.get("/v1/cluster")[1].decode() + node.log_tail(1000))
-        self.sluice("cert", "--force", self.tls, right.host, wrong.host)
+        self.sluice("cluster", "cert", "--force", self.tls, right.host, wrong.host)
         for node in nodes:
             node.wait_ready()
 
     def test_replica_certificate_does_not_make_a_primary(self):
-        self.sluice("cert", self.tls, "127.0.0.1", "--role", "replica")
+        self.sluice("cluster", "cert", self.tls, "127.0.0.1", "--role", "replica")
         primary = self.tls_node("primary")
         edge = self.tls_node("edge", primary, "replica")
         self.expect_log(self.tls_node("member", edge), "a member does not follow it")
@@ -167,9 +167,9 @@ class Certificates(TlsCase):
     def test_cert_command_protects_keys(self):
         self.assertEqual({name: os.stat(f"{self.tls}/{name}").st_mode & 0o777 for name in os.listdir(self.tls)},
                          {"ca.pem": 0o644, "ca.key": 0o600, "node.pem": 0o644, "node.key": 0o600})
-        self.assertIn("--force", self.sluice("cert", self.tls, "a", code=1)[1])
+        self.assertIn("--force", self.sluice("cluster", "cert", self.tls, "a", code=1)[1])
         os.remove(self.tls + "/ca.key")
-        self.assertIn("ca.key is missing", self.sluice("cert", self.tls, "a", "--force", code=1)[1])
+        self.assertIn("ca.key is missing", self.sluice("cluster", "cert", self.tls, "a", "--force", code=1)[1])
 
 
 class Traffic(TlsCase):
@@ -189,9 +189,9 @@ class Traffic(TlsCase):
         primary = self.tls_node("primary")
         replica = self.tls_node("replica", primary)
         environment = {"SLUICE_TLS_CA": self.tls + "/ca.pem", "SLUICE_TLS_CERT": self.tls + "/node.pem", "SLUICE_TLS_KEY": self.tls + "/node.key"}
-        self.sluice("import", "--url", primary.url, self.database_file("app.db", rows=20_000), environment=environment)
+        self.sluice("db", "import", "--url", primary.url, self.database_file("app.db", rows=20_000), environment=environment)
         settled_position(primary, replica, "app.db")
-        self.sluice("export", "--url", replica.url, "--name", "app.db", self.root + "/out.db", *tls_flags(self.tls))
+        self.sluice("db", "export", "--url", replica.url, "--name", "app.db", self.root + "/out.db", *tls_flags(self.tls))
         self.assertEqual(os.path.getsize(self.root + "/out.db"), os.path.getsize(self.root + "/app.db"))
 
     def test_token_without_tls_warns(self):
@@ -232,7 +232,7 @@ class ChangeToTls(TlsCase):
         self.addCleanup(store.kill)
         store.start()
         nodes = [ClusterNode(BINARY, self.root, network, store, number, ["--sync", "quorum"]) for number in range(3)]
-        self.sluice("cert", "--force", self.tls, *(node.host for node in nodes))
+        self.sluice("cluster", "cert", "--force", self.tls, *(node.host for node in nodes))
         for node in nodes:
             self.addCleanup(node.close)
             node.start()
@@ -280,7 +280,7 @@ class Reloading(TlsCase):
         replica.wait_ready()
         connection = primary.status()["replicas"][0]["address"]
         expires = primary.status()["certificate_expires"]
-        self.sluice("cert", self.tls, "127.0.0.1", "--days", "7", "--force")
+        self.sluice("cluster", "cert", self.tls, "127.0.0.1", "--days", "7", "--force")
         for node in (primary, replica):
             wait_until(lambda: node.status()["certificate_expires"] != expires, 30, "the node uses the new files")
         self.write_and_replicate(primary, replica, "app.db")
@@ -295,7 +295,7 @@ class Reloading(TlsCase):
             replica.wait_ready()
         for directory, remaining in ((self.root + "/first.tls", 1), (self.tls, 0)):  # either end closes a stream
             new = f"new{remaining}"
-            self.sluice("cert", f"{self.root}/{new}", "127.0.0.1")
+            self.sluice("cluster", "cert", f"{self.root}/{new}", "127.0.0.1")
             for name in ("ca.pem", "node.key", "node.pem"):
                 os.rename(f"{self.root}/{new}/{name}", f"{directory}/{name}")
             primary.tls = tls_context(self.tls, "node")
@@ -319,7 +319,7 @@ class Reloading(TlsCase):
         os.rename(self.tls + "/moved.key", self.tls + "/node.key")
         wait_until(lambda: primary.get("/v1/status")[0] == 401, 30, "the first token is revoked")
         primary.token = "second"
-        self.sluice("cert", self.root + "/foreign", "127.0.0.1")
+        self.sluice("cluster", "cert", self.root + "/foreign", "127.0.0.1")
         for name in ("node.key", "node.pem"):
             os.rename(f"{self.root}/foreign/{name}", f"{self.tls}/{name}")
         self.expect_log(primary, "other nodes will reject")

@@ -160,7 +160,7 @@ class Control(ApplicationCase):
 
     def test_runner_obeys_no_other_user(self):
         path = self.root + "/runner"
-        with subprocess.Popen([*DIE_WITH_PARENT, BINARY, "run", "--socket", path, "--", "true"], stderr=subprocess.PIPE, text=True) as runner:
+        with subprocess.Popen([*DIE_WITH_PARENT, BINARY, "cluster", "run", "--socket", path, "--", "true"], stderr=subprocess.PIPE, text=True) as runner:
             try:
                 wait_until(lambda: os.path.exists(path), 30, "the runner listens")
                 os.chmod(path, 0o777)
@@ -269,9 +269,9 @@ class Undo(ApplicationCase):
         os.chown(node.mount, 12, 34)
         subprocess.run(["sqlcipher", node.path("secret.db"), "PRAGMA key='k'; CREATE TABLE t AS SELECT 7"], check=True, capture_output=True)
         secret = pathlib.Path(node.path("secret.db")).read_bytes()
-        self.sluice("point", "add", "full")
+        self.sluice("backup", "point", "add", "full")
         subprocess.run("rm -r *; chown 0:0 .", shell=True, cwd=node.mount, check=True)
-        self.sluice("point", "add", "empty")
+        self.sluice("backup", "point", "add", "empty")
         self.assertIn("would link uploads/config", self.sluice("undo", "--dry-run", "full")[0])
         self.assertEqual(os.listdir(node.mount), [])
         self.sluice("undo", "full")
@@ -284,7 +284,7 @@ class Undo(ApplicationCase):
     def test_unchanged_databases_stay_untouched_and_a_damaged_point_changes_nothing(self):
         node = self.server()
         self.install(node)
-        self.sluice("point", "add", "good")
+        self.sluice("backup", "point", "add", "good")
         add_rows(node.path("app.db"))
         position = node.position("dropped.db")
         shutil.rmtree(self.directory + "/shop/.sluice-files/packs")  # which only the unchanged photo needs
@@ -301,7 +301,7 @@ class Undo(ApplicationCase):
     def test_force_repairs_what_the_disk_has_damaged(self):
         node = self.server()
         before = self.install(node)
-        self.sluice("point", "add", "good")
+        self.sluice("backup", "point", "add", "good")
         node.stop()
         for name in "app.db", "uploads/old/photo":
             damaged = pathlib.Path(node.data, "fs", name)
@@ -334,8 +334,8 @@ class Undo(ApplicationCase):
     def test_named_point_outlives_the_retention(self):
         node = self.server(*retention("1s"), "--backup-snapshot-interval", "500ms")
         before, moment = self.install(node), now()
-        self.sluice("point", "add", "before-upgrade")
-        self.assertIn("exists", self.sluice("point", "add", "before-upgrade", code=1)[1])
+        self.sluice("backup", "point", "add", "before-upgrade")
+        self.assertIn("exists", self.sluice("backup", "point", "add", "before-upgrade", code=1)[1])
         self.upgrade(node)
 
         def has_expired():
@@ -352,7 +352,7 @@ class Undo(ApplicationCase):
         copy = self.output()
         self.sluice("restore", "--point", "before-upgrade", "--backup-key-file", self.root + "/shop.key", "-o", copy, self.url("shop/dropped.db"))
         self.assertEqual(dump(copy), before["dropped.db"])
-        self.sluice("point", "remove", "before-upgrade")
+        self.sluice("backup", "point", "remove", "before-upgrade")
         self.assertNotIn("before-upgrade", self.sluice("status")[0])
         self.assertIn("no point named", self.sluice("undo", "before-upgrade", code=1)[1])
         self.assertEqual([path for path in pathlib.Path(self.directory).rglob("*") if "before-upgrade" in str(path) and path.is_file()], [])
@@ -377,7 +377,7 @@ class Undo(ApplicationCase):
         self.assertIn("there are: blog shop", self.sluice("status", "wiki", code=1)[1])
         for chosen in ["blog"], ["--instance", blog.path("app.db")]:
             self.assertEqual(json.loads(self.sluice("status", "--json", *chosen)[0])["mount"], blog.mount)
-        self.sluice("backup", "sync", "-i", "blog")
+        self.sluice("backup", "flush", "-i", "blog")
         copy = self.output()
         self.sluice("restore", "--timestamp", "0 seconds ago", "-o", copy, blog.path("app.db"))
         self.assertEqual(dump(copy), content)
@@ -419,7 +419,7 @@ class Cluster(SingleAppCase):
         self.start_cluster(*ON_PRIMARY, "--sync", "quorum", "--backup", f"file://{self.root}/bucket")
         former = self.nodes[0]
         send(former, "POST", "/one")
-        self.sluice("point", "add", "good", "--url", former.url)
+        self.sluice("backup", "point", "add", "good", "--url", former.url)
         send(former, "POST", "/two")
         with as_root():
             interrupt_undo(self, former, "good")

@@ -63,7 +63,7 @@ class Versions(BackupCase):
         node = self.backed_up(extra=[*FAST, "--set", f"settings={settings.parent}"])
         start_version(node, 1)
         add_rows(node.path("app.db"))
-        self.sluice("point", "add", "first", "--url", node.url)
+        self.sluice("backup", "point", "add", "first", "--url", node.url)
         self.assertEqual(os.listxattr(node.mount), [])
         for attribute in "user.sluice-settings", "user.sluice-version":
             self.assertRaises(OSError, os.getxattr, node.mount, attribute)

@@ -73,16 +73,16 @@ class StaticLease(ClusterCase):
         wait_until(lambda: "refusal" in node.status()["primary"], 20, node.log_tail)
         self.assertEqual(count(node.path("a.db")), rows)
         self.assertEqual(node.get("/v1/ready")[0], 200)
-        self.assertIn("sluice follow --force", self.sluice("status", "--url", node.url)[0])
-        self.assertIn("sluice follow --force", node.log_tail())
+        self.assertIn("sluice repair rejoin --force", self.sluice("status", "--url", node.url)[0])
+        self.assertIn("sluice repair rejoin --force", node.log_tail())
         self.assertIn(b"sluice_primary_refused 1\n", node.get("/metrics")[1])
 
     def assert_override_saves(self, rows):
-        self.sluice("follow", "--force", "--url", self.replica.url)
+        self.sluice("repair", "rejoin", "--force", "--url", self.replica.url)
         settled_position(self.primary, self.replica, "a.db")
         (report,) = self.replica.status()["diverged"]
         saved = os.path.join(self.root, "saved.db")
-        self.sluice("diverged", "export", "--url", self.replica.url, "a.db", report["id"], saved)
+        self.sluice("repair", "diverged", "export", "--url", self.replica.url, "a.db", report["id"], saved)
         with as_root():
             self.assertEqual(count(saved), rows)
 
@@ -125,9 +125,9 @@ class StaticLease(ClusterCase):
         self.replica.primary_url = self.primary.url
         self.replica.start()
         self.assert_refuses(self.replica, 10)
-        self.sluice("follow", "--url", self.replica.url, code=2)
+        self.sluice("repair", "rejoin", "--url", self.replica.url, code=2)
         self.assert_override_saves(10)
-        self.sluice("follow", "--force", "--url", self.replica.url, code=1)
+        self.sluice("repair", "rejoin", "--force", "--url", self.replica.url, code=1)
 
     def test_restored_primary_is_refused_however_much_it_writes(self):
         self.restore_older_primary()
@@ -173,7 +173,7 @@ class StaticLease(ClusterCase):
         self.primary.start()
         self.assert_refuses(self.replica, 10)
         self.assertEqual(mode(self.replica), 0o600)
-        self.sluice("follow", "--force", "--url", self.replica.url)
+        self.sluice("repair", "rejoin", "--force", "--url", self.replica.url)
         wait_until(lambda: mode(self.replica) != 0o600, 20, "the replica takes the old mode")
 
     def test_copy_that_lacks_only_metadata_is_refused(self):
@@ -387,7 +387,7 @@ class BackingTree(ClusterCase):
         self.start_with(self.old)
         self.assert_withheld()
         export = os.path.join(self.root, "export.db")
-        self.sluice("export", "--url", self.replica.url, "--name", "a.db", export)
+        self.sluice("db", "export", "--url", self.replica.url, "--name", "a.db", export)
         with as_root():
             shutil.copyfile(export, os.path.join(self.new, "a.db"))
         self.assert_resumes()
@@ -399,8 +399,8 @@ class BackingTree(ClusterCase):
         self.assert_withheld()
         self.primary.start()
         self.assertRaises(sqlite3.OperationalError, count, self.primary.path("a.db"))
-        self.assertIn("is not withheld", self.sluice("adopt", "--url", self.primary.url, "other.db", code=1)[1])
-        self.sluice("adopt", "--url", self.primary.url, "a.db")
+        self.assertIn("is not withheld", self.sluice("repair", "adopt", "--url", self.primary.url, "other.db", code=1)[1])
+        self.sluice("repair", "adopt", "--url", self.primary.url, "a.db")
         settled_position(self.primary, self.replica, "a.db")
         self.assertEqual(count(self.replica.path("a.db")), 10)
         write(self.primary, 20)
@@ -410,8 +410,8 @@ class BackingTree(ClusterCase):
     def test_adopting_a_missing_file_needs_force(self):
         self.end_without_a_trace("fs/a.db")
         self.primary.start()
-        self.assertIn("--force", self.sluice("adopt", "--url", self.primary.url, "a.db", code=1)[1])
-        self.sluice("adopt", "--force", "--url", self.primary.url, "a.db")
+        self.assertIn("--force", self.sluice("repair", "adopt", "--url", self.primary.url, "a.db", code=1)[1])
+        self.sluice("repair", "adopt", "--force", "--url", self.primary.url, "a.db")
         settle(self.primary, self.replica)
         self.assertFalse(os.path.exists(self.replica.path("a.db")))
 
@@ -466,7 +466,7 @@ class Elections(ClusterCase):
         restored.promote()
         write(restored, 10)
         settled_position(restored, other, "a.db")
-        self.sluice("run", "--promote", "--url", other.url, "--", "true")
+        self.sluice("cluster", "run", "--promote", "--url", other.url, "--", "true")
         other.kill()
         restored.kill()
         restored.data = snapshot
@@ -538,7 +538,7 @@ class Elections(ClusterCase):
         moved = self.clone(self.replica)
         moved.data = self.replica.data
         moved.start()
-        self.sluice("run", "--promote", "--url", moved.url, "--", "true")
+        self.sluice("cluster", "run", "--promote", "--url", moved.url, "--", "true")
         self.assertEqual(members(moved)[moved.url], before)
         self.assertEqual(len(moved.status()["election"]["members"]), 2)
 

@@ -300,7 +300,7 @@ TEST_F(BackupTest, AnotherClusterIsRefusedUntilItTakesOver) {
   other_.commit(changed({}, 3, ++seed_));
   const auto refused = other_.upload();
   ASSERT_TRUE(refused.has_error());
-  EXPECT_THAT(refused.error().message, HasSubstr("sluice backup take-over app.db"));
+  EXPECT_THAT(refused.error().message, HasSubstr("sluice repair backup app.db"));
   ASSERT_TRUE(other_.upload({.take_over = true}).has_value());
   EXPECT_TRUE(restored() == other_.image());
   EXPECT_TRUE(restored(Txid(1)) == node_.image());

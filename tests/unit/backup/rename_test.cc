@@ -364,7 +364,7 @@ TEST_F(BackupRename, RefusedTargetKeepsTheSource) {
   rename("a", TestNode::kName);
   const Result<void> refused = try_sync("a");
   ASSERT_TRUE(refused.has_error());
-  EXPECT_THAT(refused.error().message, HasSubstr("sluice backup take-over app.db"));
+  EXPECT_THAT(refused.error().message, HasSubstr("sluice repair backup app.db"));
   EXPECT_THAT(names_of(identity), ElementsAre("a"));
   ASSERT_TRUE(try_sync(TestNode::kName, {.take_over = true}).has_value());
   sync({"a"});

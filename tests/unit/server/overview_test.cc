@@ -100,7 +100,7 @@ TEST(Overview, ErrorsOfAnyNodeComeBeforeWarnings) {
       messages(status.problems),
       ElementsAre("node2: a.db is STOPPED: fsync failed", "node2: b.db: the last scrub found 2 damaged pages",
                   "node3: the node is unreachable: refused", StartsWith("node1: the node's certificate")));
-  EXPECT_THAT(status.problems[2].remedy, HasSubstr("sluice forget 0000000000000003"));
+  EXPECT_THAT(status.problems[2].remedy, HasSubstr("sluice cluster forget 0000000000000003"));
 }
 
 TEST(Overview, MissingPrimaryIsTheFirstProblem) {

@@ -123,7 +123,7 @@ lifecycle:
   # The kubelet stops the application before this container, so a primary hands over here, while writes can still finish.
   preStop:
     exec:
-      command: [sh, -c, sluice promote --other || true]
+      command: [sh, -c, sluice cluster promote --other || true]
 volumeMounts:
   - {name: mount, mountPath: /sluice, mountPropagation: HostToContainer}
   - {name: sluice-tmp, mountPath: /tmp}

@@ -58,7 +58,7 @@ spec:
           {{- end }}
           {{- if $onPrimary }}
           # It starts the application while this pod's node is the primary.
-          command: {{ concat (list "/opt/sluice/bin/sluice" "run" "--socket=/run/sluice-runner/socket" "--") (.Values.app.command | default list) | toJson }}
+          command: {{ concat (list "/opt/sluice/bin/sluice" "cluster" "run" "--socket=/run/sluice-runner/socket" "--") (.Values.app.command | default list) | toJson }}
           {{- else if .Values.app.command }}
           command: {{ toJson .Values.app.command }}
           {{- end }}
