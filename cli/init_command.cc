@@ -21,7 +21,6 @@ namespace {
 struct InitArguments : host::SetupArguments {
   std::string output;  ///< the directory with the keys and the nodes' files
   std::string from;    ///< the directory of a protected server's configuration
-  std::string environment_file;
   bool force = false;
   const CLI::App* command = nullptr;
 };
@@ -32,25 +31,6 @@ struct NodeFiles {
   std::string config;
   net::KeyPair certificate;
 };
-
-/// Gives each --env a value, and puts the variables of --env-file before them.
-Result<void> complete_environment(InitArguments& a) {
-  for (std::string& setting : a.environment) {
-    const std::string name = setting.substr(0, setting.find('='));
-    if (name.empty() || name.starts_with('-'))
-      return make_error(Errc::invalid_argument, "--env must be NAME=VALUE or NAME, such as PORT=8000");
-    if (name != setting) continue;
-    const char* const value = std::getenv(name.c_str());
-    if (value == nullptr)
-      return make_error(Errc::invalid_argument,
-                        "--env " + name + " is not set; export it, or write NAME=VALUE");
-    setting += std::string("=") + value;
-  }
-  if (a.environment_file.empty()) return {};
-  TRY_ASSIGN(const auto variables, read_environment_file(a.environment_file));
-  a.environment.insert(a.environment.begin(), variables.begin(), variables.end());
-  return {};
-}
 
 /// Without `--`, the words of the application's command would become hosts.
 Result<void> check_has_dashes(const InitArguments& a) {
@@ -244,7 +224,7 @@ void print_next_steps(const InitArguments& a, const NodeFiles& first) {
 
 /// Completes `a` from its last run, or from the protected server. Returns the arguments of that run.
 Result<std::optional<host::SetupArguments>> recall_arguments(InitArguments& a) {
-  TRY(complete_environment(a));
+  TRY(a.complete_environment());
   if (!a.from.empty() && a.from.find('/') == std::string::npos && !host::path_exists(a.from + "/sluice.yml"))
     a.from = host::Instance{a.from}.config_dir();
   TRY_ASSIGN(auto earlier, host::read_setup_arguments(a.output));
@@ -350,8 +330,6 @@ void add_init_command(CLI::App& cluster, std::vector<std::string> application, C
                    "the directory of the application's data on each node (default /srv/databases)")
       ->type_name("PATH");
   add_setup_options(init, *a);
-  init->add_option("--owner", a->owner, "the user who runs the application's command")
-      ->type_name("USER[:GROUP]");
   init->add_option("--port", a->port, "the port on which the nodes reach each other (default 20202)")
       ->type_name("N");
   init->add_option("--proxy-port", a->proxy_port, "the proxy's port for your clients (default 8080)")
@@ -364,12 +342,6 @@ void add_init_command(CLI::App& cluster, std::vector<std::string> application, C
           "primary (default): only the primary runs the application, which suits any. all: every node runs "
           "it, so it must keep no state in memory. none: you start such an application yourself")
       ->type_name("primary|all|none");
-  init->add_option("--env", a->environment,
-                   "a variable for the application; without a value, the current one; repeatable")
-      ->type_name("NAME[=VALUE]")
-      ->allow_extra_args(false);
-  init->add_option("--env-file", a->environment_file, "a file with more variables, which is read now")
-      ->type_name("FILE");
   init->add_option("--edge", a->edge_hosts,
                    "also write a read-only replica that never becomes the primary; repeatable")
       ->type_name("HOST")

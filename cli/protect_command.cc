@@ -74,10 +74,11 @@ Result<void> on_this_machine(FunctionRef<Result<void>(host::Machine&)> operation
 
 }  // namespace
 
-void add_protect_commands(CLI::App& app, Command& selected) {
+void add_protect_commands(CLI::App& app, std::vector<std::string> application, Command& selected) {
   auto* command =
       app.add_subcommand("protect", "Back up the directory of an application that is installed already");
   const auto a = std::make_shared<host::ProtectArguments>();
+  a->application = std::move(application);
   command
       ->add_option("DIR", a->directory,
                    "the directory with the application's databases and files; or an instance's name")
@@ -97,6 +98,8 @@ void add_protect_commands(CLI::App& app, Command& selected) {
   command->add_flag("--yes", a->is_confirmed, "on a new machine, use the backup's settings without asking");
   command->add_flag("--dry-run", a->is_dry_run, "only check, and print the steps");
   command->footer(
+      "Name the application's --service or --compose project, or end with `-- APP ARG...` to have Sluice run "
+      "it.\n"
       "Stops the application for a moment, and mounts Sluice at DIR. The bucket's credentials come from "
       "variables such as "
       "AWS_ACCESS_KEY_ID.\nRepeat it after an interruption. `sluice protect NAME` restarts an instance with "

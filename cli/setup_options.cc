@@ -97,6 +97,16 @@ void add_setup_options(CLI::App* command, host::SetupArguments& arguments) {
       ->type_name("UNIT")
       ->allow_extra_args(false)
       ->transform([](const std::string& unit) { return parse_service(unit).value_or(unit); });
+  command->add_option("--owner", arguments.owner, "the user who runs the application's command")
+      ->type_name("USER[:GROUP]");
+  command
+      ->add_option("--env", arguments.environment,
+                   "a variable for that command; without a value, the current one; repeatable")
+      ->type_name("NAME[=VALUE]")
+      ->allow_extra_args(false);
+  command
+      ->add_option("--env-file", arguments.environment_file, "a file with more variables, which is read now")
+      ->type_name("FILE");
   command
       ->add_option("--backup", arguments.backup,
                    "s3://BUCKET/PREFIX, gs://… or abs://…; for a single server also file:///DIR")

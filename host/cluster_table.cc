@@ -77,9 +77,8 @@ std::string point_lines(const char* title, const std::vector<backup::NamedPoint>
 }
 
 std::string data_summary(const ClusterStatus& status) {
-  return fmt::format("{} database(s) of {}{}", status.database_count,
-                     human_bytes(static_cast<double>(status.database_bytes)),
-                     status.file_count ? fmt::format(", and {} file(s)", *status.file_count) : "");
+  return fmt::format("{} database(s) of {}, and {} file(s)", status.database_count,
+                     human_bytes(static_cast<double>(status.database_bytes)), status.file_count);
 }
 
 std::string cluster_table(const ClusterStatus& status) {

@@ -17,7 +17,7 @@ struct LocalNode {
   std::string url;             ///< for commands on this machine
   std::string advertised_url;  ///< may be empty
   SecretFiles secrets;
-  // A node of version 0.1 announces none of these, and the others may be empty too.
+  // Each of these may be empty.
   std::string name{};
   std::string mountpoint{};  ///< without symbolic links
   std::string backup_url{};

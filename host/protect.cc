@@ -1,5 +1,6 @@
 #include "host/protect.h"
 
+#include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <unistd.h>
 
@@ -84,6 +85,29 @@ Result<void> resolve_settings(ProtectArguments& a) {
   return {};
 }
 
+/// Completes the arguments for an application's command. Its user is the directory's owner, because the node
+/// gives that directory to --owner, and a rollback would not return it.
+Result<void> resolve_command(ProtectArguments& a) {
+  TRY(a.complete_environment());
+  if (a.application.empty())
+    return a.owner.empty() && a.environment.empty()
+               ? Result<void>()
+               : refusal("--owner and --env are for a command after `--`; a service has its own");
+  if (!a.services.empty() || !a.compose.empty())
+    return refusal("name either the application's service or project, or its command");
+  std::error_code error;
+  struct stat directory{};
+  if (::stat(a.directory.c_str(), &directory) != 0) return {};
+  const std::string present = fmt::format("{}:{}", directory.st_uid, directory.st_gid);
+  if (a.owner.empty()) a.owner = present;
+  const std::optional<Owner> wanted = find_owner(a.owner);
+  if (!wanted || fmt::format("{}:{}", wanted->uid, wanted->gid) == present ||
+      std::filesystem::is_empty(a.directory, error))
+    return {};
+  return refusal(fmt::format("{} belongs to {}; leave out --owner, or first run `chown -R {}:{} {}`",
+                             a.directory, present, wanted->uid, wanted->gid, a.directory));
+}
+
 /// Refuses what another instance has, and chooses a port that is free.
 Result<void> fit_beside_other_instances(ProtectArguments& a) {
   std::set<std::uint16_t> ports;
@@ -116,9 +140,10 @@ Result<Config> new_config(Machine& machine, ProtectArguments& a) {
     TRY_ASSIGN(a.compose, canonical_path(a.compose));
     a.services.push_back(a.instance().compose_service());
   }
-  if (a.services.empty())
+  if (a.services.empty() && a.application.empty())
     return refusal(
-        "name the application's systemd service with --service, or its Compose project with --compose");
+        "name the application's systemd service with --service, its Compose project with --compose, or its "
+        "command after `--`");
   if ((kConfigDirectory + "/").starts_with(a.directory + "/") || a.directory == "/")
     return refusal("name the directory that has only the application's data, such as /var/lib/gitea");
   TRY_ASSIGN(const Unit node, machine.systemd().show(a.instance().unit()));
@@ -127,7 +152,8 @@ Result<Config> new_config(Machine& machine, ProtectArguments& a) {
         "systemd lacks sluice@.service; install Sluice's package, run `install` from its archive, or copy "
         "that file to " +
         kUnitDirectory);
-  if (!std::filesystem::is_directory(a.directory) && a.key_file.empty())
+  if (!std::filesystem::is_directory(a.directory) && a.key_file.empty() &&
+      (a.application.empty() || path_exists(a.directory)))
     return refusal(a.directory + " is not a directory; to restore a backup there, add --backup-key-file");
   TRY(fit_beside_other_instances(a));
   a.has_credentials = !a.backup.starts_with("file:") && !bucket_variables().empty();
@@ -164,7 +190,7 @@ Config config_for_checks(Config config, const ProtectArguments& a) {
   config.backup.credentials_file.clear();  // this process has the variables
   if (!a.key_file.empty() || !path_exists(config.backup.key_file)) config.backup.key_file = a.key_file;
   std::erase(config.services, a.instance().compose_service());
-  if (config.services.empty()) config.exec.clear();
+  if (config.services.empty() && a.application.empty()) config.exec.clear();
   return config;
 }
 
@@ -180,15 +206,16 @@ Result<void> check_agrees(const ProtectArguments& a, const Config& config) {
     return refusal(
         fmt::format("the instance {0} protects {1}; choose another --name, or run `sluice unprotect {0}`",
                     a.name, config.mountpoint));
-  const std::string text = value_or(read_text_file(a.instance().config_file()), retention_lines(a.retention),
-                                    "a new instance gets these lines");
+  const std::string text =
+      value_or(read_text_file(a.instance().config_file()), retention_lines(a.retention) + a.exec_line(),
+               "a new instance gets these lines");
   const bool has_retention = std::ranges::all_of(a.retention, [&text](const auto& one) {
     return text.find(retention_lines({one})) != std::string::npos;
   });
   const bool has_compose = a.compose.empty() || has(config.services, Units{a.instance().compose_service()});
   if ((a.backup.empty() || a.backup == config.backup.first_url) && has(config.services, a.services) &&
       has_retention && has_compose && has(config.local.patterns, local.patterns) &&
-      config.health_check.ends_with(a.health_check))
+      config.health_check.ends_with(a.health_check) && text.find(a.exec_line()) != std::string::npos)
     return {};
   return refusal(fmt::format(
       "{} has other settings; edit that file and run `sluice protect {}`, or `sluice unprotect {}` first",
@@ -244,7 +271,7 @@ Result<void> observe_plain_directory(Machine& machine, const ProtectArguments& a
   if (facts.was_given_key && directory.has_only_node_data())
     print_line(fmt::format("{} has the data of an earlier machine; using that instead of the backup",
                            directory.storage()));
-  else if (facts.has_services)
+  else if (facts.has_services || facts.was_given_command)
     TRY(directory.check_is_new());
   if (struct statvfs disk{}; ::statvfs(config.mountpoint.c_str(), &disk) == 0)
     facts.free_bytes = disk.f_bavail * disk.f_frsize;
@@ -280,6 +307,7 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
   a.root = machine.root();
   TRY(choose_instance(machine, a));
   TRY(resolve_settings(a));
+  TRY(resolve_command(a));
   const Instance instance = a.instance();
   TRY_ASSIGN(const Config config,
              path_exists(instance.config_file()) ? amended_config(a) : new_config(machine, a));
@@ -295,6 +323,7 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
   facts.is_configured = facts.is_configured && a.new_config_text.empty();
   facts.was_given_key = !a.key_file.empty();
   facts.was_given_url = !a.backup.empty();
+  facts.was_given_command = !a.application.empty();
   facts.is_setting_aside = facts.stage == Stage::moving && path_exists(aside_record(instance));
   // An interrupted command has checked everything, and the application is down until its work is finished.
   if (facts.stage == Stage::plain) TRY(observe_plain_directory(machine, a, config, facts));

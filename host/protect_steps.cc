@@ -314,7 +314,8 @@ Result<void> ProtectSteps::verify_backup() {
   print_line("  To check on it:       sluice status " + instance_.name);
   print_line("  To undo a mistake:    sluice undo " + selector +
              "TIME, such as 10 minutes ago, for any time from now on");
-  if (a_.compose.empty()) print_line("  To undo an update:    sluice undo " + selector + "update");
+  if (a_.compose.empty() && !config_.services.empty())
+    print_line("  To undo an update:    sluice undo " + selector + "update");
   print_line(
       "  On a new machine:     install the application, and repeat this command with --backup-key-file KEY");
   return {};

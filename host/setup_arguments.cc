@@ -12,6 +12,7 @@
 #include <filesystem>
 
 #include "base/os.h"
+#include "config/environment_file.h"
 #include "config/mount_arguments.h"
 #include "host/files.h"
 #include "net/json_text.h"
@@ -102,6 +103,28 @@ std::string SetupArguments::member_url(const std::string& host) const {
   return "https://" + net::HostPort{host, port != 0 ? port : net::kDefaultNodePort}.to_string();
 }
 
+Result<void> SetupArguments::complete_environment() {
+  for (std::string& setting : environment) {
+    const std::string variable = setting.substr(0, setting.find('='));
+    if (variable.empty() || variable.starts_with('-'))
+      return make_error(Errc::invalid_argument, "--env must be NAME=VALUE or NAME, such as PORT=8000");
+    if (variable != setting) continue;
+    const char* const value = std::getenv(variable.c_str());
+    if (value == nullptr)
+      return make_error(Errc::invalid_argument,
+                        "--env " + variable + " is not set; export it, or write NAME=VALUE");
+    setting += std::string("=") + value;
+  }
+  if (environment_file.empty()) return {};
+  TRY_ASSIGN(const auto variables, read_environment_file(environment_file));
+  environment.insert(environment.begin(), variables.begin(), variables.end());
+  return {};
+}
+
+std::string SetupArguments::exec_line() const {
+  return yaml_line("exec", application_command(*this));
+}
+
 void SetupArguments::fill_from(const SetupArguments& earlier) {
   const bool has_command = !application.empty();
   const bool has_services = !services.empty();
@@ -180,8 +203,7 @@ std::string node_config(const SetupArguments& a, const std::string& host, NodeKi
   text += a.run_on.empty() || a.run_on == "primary" ? "run-on: primary\n" : "run-on: all\n";
   if (!a.application.empty()) text += "restart-app: true\n";
   if (!a.services.empty()) text += "stop-timeout: 90s\n";  // systemd's own default
-  return text + yaml_line("service", boost::join(a.services, ",")) +
-         yaml_line("exec", application_command(a));
+  return text + yaml_line("service", boost::join(a.services, ",")) + a.exec_line();
 }
 
 Result<void> check_node_config(SetupArguments a, const std::string& host, NodeKind kind) {

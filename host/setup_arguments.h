@@ -51,6 +51,7 @@ struct SetupArguments {
   RetentionArguments retention;
   AlertArguments alerts;
   std::vector<std::string> settings;  ///< absolute paths
+  std::string environment_file;       ///< is not remembered; see complete_environment()
   std::string root{};                 ///< see Instance::root
 
   Instance instance() const { return {name, root}; }
@@ -58,6 +59,10 @@ struct SetupArguments {
   std::string derive_name() const;
   /// The URL of a member's API.
   std::string member_url(const std::string& host) const;
+  /// Gives each variable of `environment` a value, and puts those of `environment_file` before them.
+  Result<void> complete_environment();
+  /// The line of the key `exec`, or nothing without an `application`.
+  std::string exec_line() const;
   /// Takes each member that was not given from `earlier`.
   void fill_from(const SetupArguments& earlier);
 };
