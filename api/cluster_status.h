@@ -150,9 +150,9 @@ struct ClusterStatus {
   std::vector<BackupSummary> backups;
   std::vector<PrimaryChange> primary_changes;  ///< newest first
   std::vector<DivergedCount> diverged;
-  std::string instance;                     ///< the name of the answering node's instance, if it has one
-  std::string directory;                    ///< its mount point
-  std::optional<std::uint64_t> file_count;  ///< of ordinary files; nullopt if the primary is of version 0.1
+  std::string instance;          ///< the name of the answering node's instance, if it has one
+  std::string directory;         ///< its mount point
+  std::uint64_t file_count = 0;  ///< of ordinary files
   bool is_restore_failing =
       false;  ///< on the answering node, of the databases that it restores while it serves
 };

@@ -574,7 +574,7 @@ components:
               lag_history: {type: array, items: *lag, description: "Oldest first, at intervals of lag_interval_ms until now"}
         instance: *string
         directory: *string
-        file_count: {type: [integer, "null"]}
+        file_count: {type: integer}
         is_restore_failing: {type: boolean}
         database_count: *integer
         database_bytes: *integer

@@ -40,7 +40,7 @@ struct ProxyRequest {
   const RequestSource& source;
   Kind kind = Kind::read;
   bool wants_websocket = false;
-  std::string_view client;            ///< client_id() at the first proxy; empty if that has version 0.1
+  std::string_view client;            ///< client_id() at the first proxy
   std::optional<Watermark> position;  ///< Sluice-Position or its cookie: the client's last write
   unsigned hops = 0;                  ///< tunnels that the request has passed
   std::uint64_t sender_epoch = 0;     ///< ProxyNode::Upstream::epoch of the last proxy

@@ -257,7 +257,7 @@ Result<void> SubscriberImpl::store_lineage(const storage::Lineage& lineage) {
                             : epochs()->follow(lineage, follower);
   };
   if (options_.check_history) return follow(Follower::static_replica);
-  // An empty member has taken the id from the cluster record. A node of version 0.1.0 ignores `in-cluster`.
+  // An empty member has taken the id from the cluster record.
   const std::uint64_t cluster = epochs()->lineage()->cluster;
   if (cluster != 0 && cluster != lineage.cluster)
     return make_error(Errc::invalid_argument,

@@ -136,7 +136,6 @@ void put(const NameRequest& m, stream::Frame& f) {
   piece->set_offset(m.piece.offset);
   piece->set_zeros(m.piece.zeros);
   piece->set_is_last(m.piece.is_last);
-  piece->set_parent_tag(m.piece.parent_tag);
 }
 void put(const ManifestAck&, stream::Frame& f) {
   f.mutable_manifest_ack();
@@ -413,7 +412,7 @@ Result<Message> decode_name_request(const stream::NameRequest& m) {
                   m.group(),
                   {},
                   {m.piece().transfer(), m.piece().base_tag(), m.piece().offset(), m.piece().zeros(),
-                   m.piece().is_last(), m.piece().parent_tag()},
+                   m.piece().is_last()},
                   m.is_synced(),
                   Checksum(m.checksum())};
   if (m.has_modified_ns()) out.modified_ns = m.modified_ns();

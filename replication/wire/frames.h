@@ -244,7 +244,6 @@ struct FilePiece {
   std::uint64_t offset = 0;
   std::uint64_t zeros = 0;
   bool is_last = false;
-  std::uint64_t parent_tag = 0;
 };
 struct NameRequest {
   enum class Operation {
@@ -261,8 +260,7 @@ struct NameRequest {
     write,
     touch,
     set_attribute,
-    find,
-    lock
+    find
   };
   std::uint64_t serial = 0;
   Operation operation{};

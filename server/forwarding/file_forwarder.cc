@@ -217,8 +217,7 @@ FileForwarder::Reply FileForwarder::send_pieces(replication::NameRequest request
   const Result<storage::ByteRanges> difference =
       blocks.difference(file, has_base ? base : storage::Revision());
   if (difference.has_error()) return {FileAnswer::failed};
-  request.piece = {
-      .transfer = random_u64(), .base_tag = base.version.tag(), .parent_tag = base.version.tag()};
+  request.piece = {.transfer = random_u64(), .base_tag = base.version.tag()};
   Reply reply;
   Bytes payload;
   // Sends the piece so far unless the next bytes can join it. Before them, the bytes from `zeros_from` are

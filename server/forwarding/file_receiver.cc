@@ -85,10 +85,8 @@ Result<void> FileReceiver::write(const Key& key, const replication::NameRequest&
     stored = storage::sync_paths(store_.fs(), {staged->path()}, store_.data_dir());
   if (stored.has_value() && has_exclusive_lock(store_, request.version.id))
     stored = make_error(Errc::position, "a program on the primary has locked the file");
-  // A replica of version 0.1 sends its modifications whole, and then only the parent tag names their base.
-  const std::uint64_t base_tag = piece.base_tag != 0 ? piece.base_tag : piece.parent_tag;
   if (stored.has_value())
-    return recorder_.replace(request.version, staged->finish(), {store_, &access}, base_tag);
+    return recorder_.replace(request.version, staged->finish(), {store_, &access}, piece.base_tag);
   staged->discard();
   if (stored.error().code == Errc::corrupt && piece.base_tag != 0)
     return make_error(Errc::position, "the file has changed");

@@ -55,7 +55,6 @@ class NameChanger {
       case NameRequest::Operation::set_attribute:
         return set_extended_attribute(request);
       case NameRequest::Operation::find:
-      case NameRequest::Operation::lock:
       case NameRequest::Operation::refresh:
       case NameRequest::Operation::write:
         break;

@@ -150,10 +150,7 @@ void PrimaryForwarding::received(const replication::PeerPtr& peer, const replica
   if (request != nullptr && request->serial == replication::NameReply::kAllUnanswered)
     return forget_peer(peer);
   queue_.received(peer, message, payload);
-  if (request == nullptr) return;
-  if (request->operation == replication::NameRequest::Operation::lock)
-    return peer->send(replication::NameReply{request->serial, ENOLCK});
-  change_name_later(peer, *request, payload);
+  if (request != nullptr) change_name_later(peer, *request, payload);
 }
 
 void PrimaryForwarding::connected(const replication::PeerPtr& peer) {

@@ -142,7 +142,7 @@ function showRestorePoints(status) {
   byId("timeline").replaceChildren(chart, ...buttons);
 
   Object.assign(byId("moment"), {min: from, max: to, value: chosen.time_ms, oninput: event => choose({time_ms: Number(event.target.value)})});
-  byId("data").textContent = `${count(status.database_count, "database")} and ${count(status.file_count ?? 0, "file")} · ` +
+  byId("data").textContent = `${count(status.database_count, "database")} and ${count(status.file_count, "file")} · ` +
       (backup.stored_bytes ? `${size(backup.stored_bytes)} in the store · ` : "") +
       (backup.verified_ms ? `verified ${duration(Math.max(0, status.time_ms - backup.verified_ms))} ago` : "not verified yet");
   byId("chosen").textContent = `To return everything to ${new Date(chosen.time_ms).toLocaleString()}, run this on the primary:`;

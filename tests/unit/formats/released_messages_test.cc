@@ -136,7 +136,9 @@ std::vector<Sample> frame_samples() {
   using enum NameRequest::Operation;
   for (const auto operation : {mkdir, rmdir, unlink, rename, symlink, chmod, chown, create, link, refresh})
     add(NameRequest{2, operation, "path", "new", operation == rename ? 1u : 0u, 3, 4, 5, 6, 7});
-  add(NameRequest{2, write, "path", "", 0, 3, 4, 5, 6, 7, file_version(), {8, 9, 11, 10, true, 12}, true});
+  samples.push_back(
+      {NameRequest{2, write, "path", "", 0, 3, 4, 5, 6, 7, file_version(), {8, 9, 11, 10, true}, true},
+       ".write"});
   samples.push_back(
       {NameRequest{.serial = 2, .operation = find, .path = "", .version = file_version()}, ".find"});
   samples.push_back({NameRequest{.serial = 2,
@@ -173,12 +175,12 @@ TEST(ReleasedMessages, Frames) {
     expect_frozen("frame." + kind_name(sample.message) + sample.variant, sample, encode, decode);
     kinds.insert(sample.message.index());
   }
-  // This version sends no locks, but has to answer those of 0.1.
-  const auto lock = decode(as_bytes(net::from_base64(released("frame.NameRequest.lock", "")).value()));
-  ASSERT_TRUE(lock.has_value());
-  EXPECT_EQ(std::get<NameRequest>(lock->message).operation, NameRequest::Operation::lock);
+  // Version 0.2 sends a further field with each piece of a file, which this version ignores.
+  const auto piece = decode(as_bytes(net::from_base64(released("frame.NameRequest.10", "")).value()));
+  ASSERT_TRUE(piece.has_value());
+  expect_released("frame.NameRequest.write", encode(*piece));
   EXPECT_EQ(kinds.size(), std::variant_size_v<Message>) << "a new kind of frame needs a sample";
-  EXPECT_EQ(kMinVersion, 2u) << "version 0.1 speaks only protocol 2";
+  EXPECT_EQ(kMinVersion, 2u) << "version 0.2 speaks only protocol 2";
 }
 
 TEST(ReleasedMessages, ManifestAndItsSummary) {
