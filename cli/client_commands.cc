@@ -1,4 +1,4 @@
-// The subcommands that talk to a running node: import, export, verify, log, upgrade.
+// The subcommands that talk to a running node: the group `db`, `repair log` and `upgrade`.
 #include <fcntl.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -30,6 +30,8 @@ struct ClientArguments : NodeArguments {
   std::string name;
   std::string path;
   std::string txid;
+  std::string source;  ///< of a branch
+  std::string timestamp;
   bool as_json = false;
   bool replace = false;
   bool force = false;
@@ -248,6 +250,17 @@ Result<void> log_extract(const ClientArguments& a) {
   return {};
 }
 
+Result<void> branch(const ClientArguments& a) {
+  TRY_ASSIGN(const ApiClient primary, host::primary_client(a));
+  const std::string target =
+      fmt::format("/v1/databases/{}/branch?name={}&timestamp={}", net::percent_encode(a.source),
+                  net::percent_encode(a.name), net::percent_encode(a.timestamp));
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(primary.post(target)));
+  print_line(fmt::format("created {} from {} as of {}", a.name, a.source,
+                         std::string(json::parse(reply.body).at("timestamp").as_string())));
+  return {};
+}
+
 void add_log_commands(CLI::App& repair, Command& selected) {
   auto* log = repair.add_subcommand("log", "Inspect a database's change log");
   log->require_subcommand(1);
@@ -329,6 +342,13 @@ void add_client_commands(CLI::App& app, CLI::App& db, CLI::App& repair, Command&
   out->add_option("OUT", arguments->path, "file to write")->required();
   out->add_flag("--force", arguments->force, "overwrite OUT");
   on_selected(out, arguments, selected, export_file);
+
+  auto* copy = db.add_subcommand("branch", "Make an independent copy of a database on every node");
+  arguments = with_node_options<ClientArguments>(copy);
+  copy->add_option("SOURCE", arguments->source, "the database to copy, relative to the mount")->required();
+  copy->add_option("NAME", arguments->name, "the new database; its directory must exist")->required();
+  add_timestamp_option(copy, arguments->timestamp, "copy the backup's last state up to this time");
+  on_selected(copy, arguments, selected, branch);
 
   auto* check = db.add_subcommand("check", "Compare every page with its recorded checksum");
   arguments = with_node_options<ClientArguments>(check);

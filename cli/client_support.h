@@ -1,4 +1,4 @@
-// Shared code of the subcommands that talk to a running node.
+// Shared code of the subcommands that talk to a running node, or read its backup.
 #pragma once
 
 #include <boost/json/object.hpp>
@@ -24,6 +24,12 @@ void add_node_options(CLI::App* command, NodeArguments& arguments);
 
 /// Adds the positional form of --instance.
 void add_instance_argument(CLI::App* command, NodeArguments& arguments);
+
+/// Adds --backup-key-file to a command that reads a backup.
+void add_key_option(CLI::App* command, std::string& key_file);
+
+/// Adds --timestamp, whose value is then an RFC 3339 time.
+CLI::Option* add_timestamp_option(CLI::App* command, std::string& timestamp, const std::string& help);
 
 /// Returns new arguments for `command`, with those options.
 template <class Arguments>

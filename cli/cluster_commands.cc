@@ -169,7 +169,7 @@ Result<void> rejoin(const NodeArguments& a) {
       return make_error(Errc::unavailable, "the replica has not connected: " +
                                                std::string(primary.at("last_error").as_string()));
   }
-  std::printf("%s follows its primary; `sluice repair diverged list` shows the data that it saves\n",
+  std::printf("%s has rejoined its primary; `sluice repair diverged list` shows the data that it saves\n",
               client.url().c_str());
   return {};
 }
@@ -178,7 +178,7 @@ Result<void> adopt(const AdoptArguments& a) {
   TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY(expect_ok(
       client.post("/v1/databases/" + net::percent_encode(a.name) + "/adopt" + (a.force ? "?force=1" : ""))));
-  std::printf("the primary serves %s as it is, and the replicas follow\n", a.name.c_str());
+  std::printf("the primary serves %s as it is, and the replicas get that content\n", a.name.c_str());
   return {};
 }
 

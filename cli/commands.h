@@ -12,7 +12,8 @@
 
 namespace CLI {
 class App;
-}
+class Option;
+}  // namespace CLI
 
 namespace sluice::cli {
 
@@ -36,7 +37,6 @@ void add_cluster_commands(CLI::App& cluster, CLI::App& repair, const std::vector
 void add_diverged_commands(CLI::App& repair, Command& selected);
 void add_cert_command(CLI::App& cluster, Command& selected);
 void add_restore_commands(CLI::App& app, Command& selected);
-void add_branch_command(CLI::App& db, Command& selected);
 void add_backup_commands(CLI::App& app, CLI::App& repair, Command& selected);
 /// Adds the hidden subcommands that the node runs as child processes.
 void add_internal_commands(CLI::App& app, Command& selected);

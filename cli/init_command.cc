@@ -114,14 +114,12 @@ Result<std::string> edited_config(const InitArguments& a, const std::optional<ho
                       host +
                           " would change between edge replica and member; give it another name, or remove " +
                           directory.string());
-  // Version 0.1 did not remember its arguments. These dummy values differ from the new ones, so the merge
-  // writes each line again that comes from an argument.
-  host::SetupArguments unknown;
-  unknown.hosts.assign(a.hosts.size(), "?");
-  unknown.run_on = a.run_on == "primary" ? "all" : "primary";
-  std::string before = host::node_config(
-      earlier.value_or(unknown), earlier ? directory.filename().string() : "?", kind_of_config(edited));
-  if (!earlier) before += "sync-wait: response\n";  // a new default, which must not change a running cluster
+  if (!earlier)
+    return make_error(
+        Errc::not_found,
+        a.output + " lacks arguments.json, so your edits cannot be kept; add --force to discard them");
+  const std::string before =
+      host::node_config(*earlier, directory.filename().string(), kind_of_config(edited));
   const std::string merged = host::merge_config(edited, before, generated);
   Config parsed;
   for (const ConfigError& error : load_yaml(merged, parsed))

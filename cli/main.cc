@@ -30,34 +30,22 @@ void bound_heap() {
 
 /// Rewrites the command names of version 0.2, which work until 1.0. Those of LiteFS are among them.
 void translate_former_names(std::vector<std::string>& arguments) {
-  using Words = std::vector<std::string>;
-  constexpr std::pair<std::string_view, std::string_view> kRenamed[] = {{"init", "cluster init"},
-                                                                        {"cert", "cluster cert"},
-                                                                        {"promote", "cluster promote"},
-                                                                        {"forget", "cluster forget"},
-                                                                        {"sync-mode", "cluster sync-mode"},
-                                                                        {"run", "cluster run"},
-                                                                        {"import", "db import"},
-                                                                        {"export", "db export"},
-                                                                        {"branch", "db branch"},
-                                                                        {"verify", "db check"},
-                                                                        {"point", "backup point"},
-                                                                        {"backup sync", "backup flush"},
-                                                                        {"follow", "repair rejoin"},
-                                                                        {"adopt", "repair adopt"},
-                                                                        {"diverged", "repair diverged"},
-                                                                        {"log", "repair log"},
-                                                                        {"backup take-over", "repair backup"},
-                                                                        {"version", "--version"}};
-  for (const auto& [former, present] : kRenamed) {
-    const Words words = split_list(former, " ");
-    const auto [unmatched, rest] = std::ranges::mismatch(words, arguments);
-    if (unmatched != words.end()) continue;
-    Words translated = split_list(present, " ");
-    translated.insert(translated.end(), rest, arguments.end());
-    arguments = std::move(translated);
-    return;
-  }
+  const auto rename = [&arguments](const std::string& former, const std::string& present) {
+    const std::vector<std::string> before = split_list(former, " "), after = split_list(present, " ");
+    const auto [unmatched, rest] = std::ranges::mismatch(before, arguments);
+    if (unmatched == before.end())
+      arguments.insert(arguments.erase(arguments.begin(), rest), after.begin(), after.end());
+  };
+  for (const std::string name : {"init", "cert", "promote", "forget", "sync-mode", "run"})
+    rename(name, "cluster " + name);
+  for (const std::string name : {"import", "export", "branch"}) rename(name, "db " + name);
+  for (const std::string name : {"adopt", "diverged", "log"}) rename(name, "repair " + name);
+  rename("point", "backup point");
+  rename("verify", "db check");
+  rename("follow", "repair rejoin");
+  rename("backup sync", "backup flush");
+  rename("backup take-over", "repair backup");
+  rename("version", "--version");
 }
 
 /// Removes "--" and the application's command after it, and returns that command. If the arguments take no
@@ -109,7 +97,6 @@ int run(int argc, char** argv) {
   add_cluster_commands(cluster, repair, application, selected);
   add_backup_commands(app, repair, selected);
   add_client_commands(app, db, repair, selected);
-  add_branch_command(db, selected);
   add_internal_commands(app, selected);
   app.footer("`sluice COMMAND --help` describes a command.");  // last, or the commands would inherit it
   std::reverse(arguments.begin(), arguments.end());            // CLI11 expects reverse order

@@ -1,7 +1,8 @@
 // `sluice restore` and `sluice undo`.
 #include <CLI/CLI.hpp>
 
-#include "cli/backup_support.h"
+#include "cli/client_support.h"
+#include "host/restore/backup_source.h"
 #include "host/restore/undo_update.h"
 #include "host/volume_mount.h"
 

@@ -100,7 +100,15 @@ Result<void> TreeMaintainer::merge(std::span<const PointObject> run) {
   while (total_bytes(run) > kMaxMergedBytes) run = run.first(run.size() / 2);
   if (run.size() < 2) return {};
   TRY_ASSIGN(const Points merged, read_all(run));
-  return replace(run, merged);
+  const PointObject object{run.front().generation, run.front().first, run.back().last, Kind::merged};
+  const Result<void> written = write_points(remote_, object, merged);
+  if (written.has_error() && written.error().code != Errc::exists) return written;
+  std::vector<std::string> keys;
+  for (const PointObject& input : run)
+    if (input.kind == Kind::merged || !merged.points[input.first - object.first].is_pinned)
+      keys.push_back(input.key());
+  CHECK(std::ranges::count(keys, object.key()) == 0);
+  return find_needs_().retention_ms == 0 ? Result<void>() : remote_.remove(keys);
 }
 
 // A snapshot waits until the changes are as large as its predecessor, so that a large tree is not written
@@ -131,18 +139,6 @@ Result<Points> TreeMaintainer::read_all(std::span<const PointObject> run) {
     all.packs.merge(parts[i].packs);
   }
   return all;
-}
-
-Result<void> TreeMaintainer::replace(std::span<const PointObject> run, const Points& merged) {
-  const PointObject object{run.front().generation, run.front().first, run.back().last, Kind::merged};
-  const Result<void> written = write_points(remote_, object, merged);
-  if (written.has_error() && written.error().code != Errc::exists) return written;
-  std::vector<std::string> keys;
-  for (const PointObject& input : run)
-    if (input.kind == Kind::merged || !merged.points[input.first - object.first].is_pinned)
-      keys.push_back(input.key());
-  CHECK(std::ranges::count(keys, object.key()) == 0);
-  return find_needs_().retention_ms == 0 ? Result<void>() : remote_.remove(keys);
 }
 
 /// Returns the index of the last point that it includes.
@@ -216,11 +212,6 @@ Result<bool> TreeMaintainer::expire() {
   if (!is_own_backup) return false;
   TRY_ASSIGN(const auto oldest, find_oldest_needed(listed, needs));
   if (oldest) TRY(remove_before(*oldest, needs, listed));
-  for (auto first = listed.begin(); first->generation != listed.back().generation;) {
-    const auto next = std::ranges::upper_bound(listed, first->generation, {}, &PointObject::generation);
-    const Result<void> merged = merge_old_generation({std::exchange(first, next), next}, *next);
-    if (merged.has_error() && merged.error().code != Errc::corrupt) return merged.error();
-  }
   return listed.front().generation != listed.back().generation || listed.front().last != listed.back().last;
 }
 
@@ -341,42 +332,6 @@ Result<void> TreeMaintainer::remove_before(const PointObject& oldest, const Need
   for (const PointObject& replaced : former)
     if (replaced.key() != kept_key) keys.push_back(replaced.key());
   listed.erase(listed.begin(), first_kept);
-  return remote_.remove(keys);
-}
-
-// Version 0.1 wrote a point and a pack for each upload. The points of a generation become one object, which
-// embeds the small packs that no other point uses. `next` is the first object of the next generation.
-Result<void> TreeMaintainer::merge_old_generation(std::span<const PointObject> uploads,
-                                                  const PointObject& next) {
-  const auto singles =
-      static_cast<std::size_t>(std::ranges::count(uploads, Kind::upload, &PointObject::kind));
-  const bool is_unmerged = singles == uploads.size() && singles == uploads.back().last + 1;
-  if (!is_unmerged || singles <= kPointsPerMerge || next.last != 0) return {};
-  TRY_ASSIGN(Points merged, read_all(uploads.subspan(1)));
-  std::map<PackId, std::uint64_t> ends;
-  for (const Point& point : merged.points)
-    for (const auto& [path, content] : point.contents)
-      for (const Extent& extent : content.extents)
-        if (extent.pack.number == uploads.front().generation)
-          ends[extent.pack] = std::max(ends[extent.pack], extent.offset + extent.length);
-  for (const PointObject& complete : {uploads.front(), next}) {
-    TRY_ASSIGN(const Tree tree, read_complete_point(remote_, complete));
-    for (const auto& [pack, bytes] : tree.used_packs()) ends.erase(pack);
-  }
-  std::vector<std::string> keys;
-  std::vector<Bytes*> packs;
-  for (std::uint64_t bytes = 0; const auto& [pack, end] : ends) {
-    if (end > kMaxEmbeddedPackBytes || (bytes += end) > kMaxMergedBytes) continue;
-    keys.push_back(pack.key());
-    packs.push_back((merged.packs[pack] = std::make_shared<Bytes>(end)).get());
-  }
-  TRY(for_each_in_parallel(keys.size(), [&](std::size_t i) -> Result<void> {
-    const Result<void> read = remote_.read(keys[i], 0, *packs[i]);
-    return read.has_error() && is_object_damage(read.error())
-               ? make_error(Errc::corrupt, read.error().message)
-               : read;
-  }));
-  TRY(replace(uploads.subspan(1), merged));
   return remote_.remove(keys);
 }
 

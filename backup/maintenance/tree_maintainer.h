@@ -32,7 +32,7 @@ class TreeMaintainer {
   /// Merges the latest points of `generation`, and writes a snapshot if one is due. Errc::corrupt names
   /// damage that only a new generation can bypass.
   Result<void> compact(std::uint64_t generation);
-  /// Removes what no restore point needs, and merges the generations that version 0.1 has left.
+  /// Removes what no restore point needs.
   /// Returns false if nothing can expire before the next point.
   Result<bool> expire();
 
@@ -45,12 +45,10 @@ class TreeMaintainer {
   Result<void> repack(Tree& tree, std::uint64_t first_use, double least_use,
                       const std::map<PackId, std::uint64_t>& fixed = {});
   Result<Points> read_all(std::span<const PointObject> run);
-  Result<void> replace(std::span<const PointObject> run, const Points& merged);
   Result<std::optional<PointObject>> find_oldest_needed(const PointObjects& listed, const Needs& needs);
   Result<void> remove_before(const PointObject& oldest, const Needs& needs, PointObjects& listed);
   Result<bool> keep(const std::set<std::uint64_t>& versions, const Needs& needs, const Tree& latest,
                     std::uint64_t first_use, const PointObject& object);
-  Result<void> merge_old_generation(std::span<const PointObject> uploads, const PointObject& next);
 
   ObjectStore& remote_;
   const Policy& policy_;

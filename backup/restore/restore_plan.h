@@ -39,8 +39,6 @@ class RestorePlanner {
  public:
   RestorePlanner(Archive archive, Target target) : archive_(std::move(archive)), target_(target) {}
 
-  void set_target(Target target) { target_ = target; }
-
   /// Lists the backup and plans. Never gives an earlier state because objects are missing or corrupt.
   ///   Errc::not_found         the backup has no objects, and none is recorded
   ///   Errc::position          the target is before the database's first upload, or is not a restore point

@@ -65,8 +65,8 @@ class Init(ClusterCase):
         self.assertIn("A=1 2", edited)
 
         os.unlink(self.root + "/cluster/arguments.json")  # as version 0.1 has left the directory
-        self.init("a", "b", "c", "d", extra=["--proxy-target", "127.0.0.1:3000"])
-        self.assertRegex(path.read_text(), '(?s)"33:33".*https://d:20202.*30d.*sync-wait: commit.*:3000.*- cache')
+        self.assertIn("--force", self.init("a", "b", "c", "d", extra=["--proxy-target", "127.0.0.1:3000"], code=1))
+        self.assertIn("- cache", path.read_text())
 
     def test_single_host_has_no_elections_until_it_gets_company(self):
         for _ in range(2):
