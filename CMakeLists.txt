@@ -2,7 +2,7 @@ cmake_minimum_required(VERSION 3.25)
 # Assertions (base/check.h) stay on in every build; NDEBUG only affects third-party headers.
 # Debug information would add a quarter to the build time. For a debugger, configure with -DCMAKE_CXX_FLAGS=-g.
 set(CMAKE_CXX_FLAGS_RELEASE "-O2 -DNDEBUG" CACHE STRING "Compiler flags of the release build")
-project(sluice VERSION 0.2.0 LANGUAGES CXX C)
+project(sluice VERSION 0.3.0 LANGUAGES CXX C)
 
 list(APPEND CMAKE_MODULE_PATH "${CMAKE_SOURCE_DIR}/cmake")
 include(Options)

@@ -1,7 +1,7 @@
 openapi: 3.1.0
 info:
   title: Sluice
-  version: 0.2.0
+  version: 0.3.0
   description: >-
     The HTTP API of a node, without the requests between nodes. api.md describes access, errors and events.
     x-role is the lowest role that a request needs.

@@ -18,7 +18,7 @@ from object_stores import Minio, program, use_credentials
 from run_on_test import send
 from unmodified_case import Load
 
-PREVIOUS = "0.1.0"
+PREVIOUS = "0.2.0"
 # POST /TEXT stores an upload, and then a row that refers to it.
 APPLICATION = """
 import contextlib, http.server, os, signal, sqlite3, sys
@@ -55,7 +55,7 @@ def notes_in(directory):
 
 
 class Machine(ClusterNode):
-    """A node with its own copy of the binary, and with the files that `sluice cluster init` has written for `host`."""
+    """A node with its own copy of the binary, and with the files that `sluice init` has written for `host`."""
 
     proxy_port = 8080
 
@@ -95,7 +95,8 @@ class UpgradeCase(ClusterCase):
                         "--proxy-target", "127.0.0.1:8000", *init_options, "--", sys.executable, self.file("app.py", APPLICATION), "/srv/databases"],
                        check=True, stdout=subprocess.DEVNULL, timeout=60)
         self.nodes = [Machine(self.root, f"node{number}", host, prefix) for number, (host, prefix) in enumerate(places.items())]
-        self.confirmed, self.history, self.mixed_times, self.steps = set(), {}, set(), itertools.count()
+        self.confirmed, self.history, self.steps = set(), {}, itertools.count()
+        self.has_new_version_led = False
         for node in self.nodes:
             self.addCleanup(node.close)
             node.install(self.previous)
@@ -125,11 +126,12 @@ class UpgradeCase(ClusterCase):
         if not may_fail:
             self.assertEqual(load.failures, [])
         primary = self.primary()
-        self.assertEqual(primary.request("POST", "/v1/backup/sync")[0], 200)
-        moment = now()
-        texts = self.history[moment] = notes_in(primary.mount)
-        if len({node.is_upgraded() for node in self.nodes}) > 1:
-            self.mixed_times.add(moment)
+        self.has_new_version_led |= primary.is_upgraded()
+        texts = notes_in(primary.mount)
+        # The previous release refuses to continue a backup that this one has written (docs/reference/versions.md).
+        if primary.is_upgraded() or not self.has_new_version_led:
+            self.assertEqual(primary.request("POST", "/v1/backup/sync")[0], 200)
+            self.history[now()] = texts
         self.assertEqual(self.confirmed - texts, set())
         for node in self.nodes:
             wait_until(lambda node=node: notes_in(node.mount) == texts, 30, f"{node.name} has every note")
@@ -148,11 +150,7 @@ class UpgradeCase(ClusterCase):
             self.assertEqual(node.status()["files"]["problems"], [])
         self.sluice("backup", "verify", *key, self.backup)
         for moment, texts in self.history.items():
-            # A primary of version 0.1 takes the newer objects for damage, and marks the time before its own as unknown.
-            # The restore then reports an error, but with --force its result must be right.
-            force = ["--force"] if moment in self.mixed_times else []
-            subprocess.run([BINARY, "restore", "--all", "--timestamp", moment, "-o", f"{self.root}/{moment}", *force, *key, self.backup],
-                           check=not force, stdout=subprocess.DEVNULL, timeout=120)
+            self.sluice("restore", "--all", "--timestamp", moment, "-o", f"{self.root}/{moment}", *key, self.backup)
             self.assertEqual(notes_in(f"{self.root}/{moment}"), texts, moment)
         for node in sorted(self.nodes, key=lambda node: node.is_primary()):
             node.close()
@@ -215,6 +213,7 @@ class Failover(UpgradeCase):
     def kill_under_load(self, primary):
         """Returns the successor."""
         primary.promote()
+        self.has_new_version_led |= primary.is_upgraded()
         self.wait_until_whole()
         with self.load(self.others(primary), may_fail=True) as load:
             primary.kill()

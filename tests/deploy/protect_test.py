@@ -357,6 +357,27 @@ class Refusals(ProtectCase):
         self.wait_for("sluice status", "No problems")
 
 
+class Command(ProtectCase):
+    def test_mistake_changes_nothing_and_the_corrected_command_runs(self):
+        self.sh("install -d -o www-data -g www-data /srv/shop; runuser -u www-data sqlite3 /srv/shop/app.db 'CREATE TABLE t AS SELECT 42'")
+        describe = "cd /srv/shop; stat --file-system --format %T .; stat --format '%n %U:%G %a' . *; md5sum *"
+        before = self.sh(describe)
+        protect = f"sluice protect /srv/shop --backup {self.backup('shop')}"
+        for rest, cause in (("", "command after `--`"), ("--service dbus -- sleep 999", "either"), ("--owner nobody -- sleep 999", "chown -R"),
+                            ("-- ./server", "full path"), ("-- sh -c 'echo no such option; exit 1'", "no such option")):
+            self.assertIn(cause, self.refused(f"{protect} {rest}"))
+            self.assertEqual(self.sh(describe), before, rest)
+
+        protect += """ --env COLOUR=red -- sh -c 'echo $(id -un) $COLOUR $AWS_ACCESS_KEY_ID >>/srv/shop/starts; exec sleep 999'"""
+        self.assertIn("its backup is verified", self.sh(protect))
+        self.assertEqual(self.sh("cat /srv/shop/starts"), "www-data red")
+        self.assertIn("other settings", self.refused(protect.replace("=red", "=blue")))
+        self.reboot()
+        self.wait_for("cat /srv/shop/starts", "red\nwww-data red")
+        self.sh("sluice unprotect shop; ! pidof sleep")
+        self.assertEqual(self.sh("sqlite3 /srv/shop/app.db 'SELECT * FROM t'"), "42")
+
+
 class RelatedUnits(ProtectCase):
     def test_workers_jobs_sockets_and_dependents(self):
         self.sh(IDLE.format("/var/lib/idle") + """cd /etc/systemd/system

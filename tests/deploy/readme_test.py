@@ -21,7 +21,7 @@ class Readme(unittest.TestCase):
             "-v tmp:/tmp debian:12-slim sleep infinity")
         # The first block builds the package, as the test deploy.build_package has done.
         run("apt-get update; cd /src; " + code_blocks(README, "Install")[1], prefix=["docker", "exec", "debian"])
-        self.assertIn("0.2.0", run("docker exec debian sluice --version"))
+        self.assertIn("0.3.0", run("docker exec debian sluice --version"))
 
 
 class LitefsGuide(unittest.TestCase):

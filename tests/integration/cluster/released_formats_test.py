@@ -123,6 +123,10 @@ class Version02(Version01):
     version = "0.2"
 
 
+class Version03(Version01):
+    version = "0.3"
+
+
 class HistoryCase(GoldenCase):
     def check_states(self, states):
         for moment, expected in states.items():
@@ -136,33 +140,28 @@ class HistoryCase(GoldenCase):
         self.check_states(states)
         return states
 
-    def continue_backup(self, states):
-        """Returns a node that has added one state."""
+    def check_continued_backup(self, version):
+        states = self.unpack(version)
         node = self.backed_up(extra=[*FAST, *CENTURY])
         node.wait_ready()
         with open(node.path("app.log"), "a", encoding="ascii") as log:
             log.write("after the upgrade\n")
         self.sync(node)
         states[now()] = describe(node.mount)
-        return node
+        self.check_states(states)
+        self.sluice("backup", "verify", "--url", node.url)
 
 
 class History01(HistoryCase):
-    def test_old_points_of_files_are_merged_and_stay_restorable(self):
-        def objects():
-            return sum(len(names) for _, _, names in os.walk(self.directory + "/.sluice-files"))
-
-        states = self.unpack("0.1")
-        before = objects()
-        node = self.continue_backup(states)
-        wait_until(lambda: objects() < before / 3, 30, lambda: f"{objects()} of {before} objects are left\n{node.log_tail()}")
-        self.check_states(states)
-        self.sluice("backup", "verify", "--url", node.url)
+    def test_unmerged_points_of_files_stay_restorable(self):
+        self.check_continued_backup("0.1")
 
 
 class History02(HistoryCase):
     def test_merged_points_of_files_stay_restorable(self):
-        states = self.unpack("0.2")
-        node = self.continue_backup(states)
-        self.check_states(states)
-        self.sluice("backup", "verify", "--url", node.url)
+        self.check_continued_backup("0.2")
+
+
+class History03(HistoryCase):
+    def test_restore_points_stay_restorable(self):
+        self.check_continued_backup("0.3")
