@@ -77,9 +77,10 @@ void Destination::capture_recent_commits() {
 // such an upload is running or failing, cuts only let the databases go on.
 void Destination::make_cut() {
   if (monotonic_now() < next_cut_.load()) return schedule_cut(Duration::zero());
+  // This comes first, because an earlier cut may have taken a change of the manifest that nobody has noted.
+  note_entries();
   if (!recorder_.has_changes()) return;
   capture_recent_commits();
-  note_entries();
   const bool has_new_files = local_.manifest().end() != tree_.uploaded_end();
   const bool was_idle = has_new_files && is_tree_idle_.exchange(false);
   if (has_new_files) schedule(Chore::save_tree, Duration::zero());

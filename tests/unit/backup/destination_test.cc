@@ -6,6 +6,7 @@
 #include "backup/recovery.h"
 #include "backup/store/location.h"
 #include "base/log.h"
+#include "tests/support/wait.h"
 #include "tests/unit/backup/fixtures.h"
 
 namespace sluice::backup::testing {
@@ -48,10 +49,10 @@ class BackupDestination : public ::testing::Test, public storage::PageSource {
   void follow(const storage::Lineage& lineage) {
     ASSERT_TRUE(local_->epochs().follow(lineage, storage::EpochStore::Follower::member).has_value());
   }
-  void lead(EpochStart start = EpochStart::election) {
+  void lead(EpochStart start = EpochStart::election, const Destination::Options& options = {}) {
     const storage::LineageEpoch epoch{Epoch(2), 0, local_->node_id(), start};
     ASSERT_TRUE(local_->epochs().begin(epoch, local_->log_ends()).has_value());
-    destination_.emplace(*local_, open_remote(), Destination::Options{});
+    destination_.emplace(*local_, open_remote(), options);
   }
   /// Creates the only local database.
   void create(const std::string& name) {
@@ -96,6 +97,29 @@ class BackupDestination : public ::testing::Test, public storage::PageSource {
   std::unique_ptr<storage::Store> local_;
   std::optional<Destination> destination_;
 };
+
+TEST_F(BackupDestination, UploadsAModeThatChangesJustBeforeACut) {
+  const auto set_mode = [this](std::uint32_t mode) {
+    local_->manifest().apply({{Epoch(2), local_->manifest().version().sequence + 1},
+                              false,
+                              {{kName, {storage::EntryType::database, 0, 0, mode}}}});
+    destination_->manifest_changed();
+  };
+  const auto stored_mode = [this] {
+    const Archive archive(*remote_, kName);
+    return archive.read_point(archive.list().value().points().back()).value().origin->attributes.mode;
+  };
+  const auto is_armed = std::make_shared<std::atomic<bool>>(false);
+  lead(EpochStart::election, {.policy = {}, .capture = [is_armed, set_mode] {
+                                if (is_armed->exchange(false)) set_mode(0600);
+                              }});
+  create(kName);
+  set_mode(0644);
+  ASSERT_EQ(sync(), "");
+  *is_armed = true;
+  ASSERT_EQ(sync(), "");
+  EXPECT_TRUE(test::eventually([&] { return stored_mode() == 0600; }));
+}
 
 class RecoveredBackup : public BackupDestination {
  protected:
