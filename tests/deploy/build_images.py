@@ -23,9 +23,9 @@ def main():
 
     # The guide's first command compiles Sluice, which needs the network.
     top = copy_repository()
-    run(code_blocks("docker.md", "Build the image")[1], cwd=top, seconds=400)
+    run(code_blocks("mount.md", "Build the image")[1], cwd=top, seconds=400)
     run(code_blocks("../recipes/compose.md", "Start the nodes")[0], cwd=top, seconds=400)
-    run(code_blocks("kubernetes.md", "Install the plugin")[0].strip() + " --build-context package=build/release/package", cwd=top, seconds=400)
+    run(code_blocks("kubernetes.md", "Build the plugin's image")[0].strip() + " --build-context package=build/release/package", cwd=top, seconds=400)
 
     minio = re.search(r"image: (minio/\S+)", (TOP / "deploy/examples/compose/compose.yaml").read_text())[1]
     build(minio, "FROM debian:12-slim\nCOPY minio /usr/bin/\nENV MINIO_UPDATE=off MINIO_BROWSER=off", PROGRAMS / "minio-server/bin/minio")

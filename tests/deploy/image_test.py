@@ -1,4 +1,4 @@
-"""The image and its self-contained directory, as docs/guides/docker.md uses them."""
+"""The image and its self-contained directory, as docs/guides/mount.md uses them."""
 
 import json
 import unittest
@@ -22,7 +22,7 @@ def status(container):
 
 class Image(unittest.TestCase):
     def test_node_stops_cleanly_and_keeps_its_data(self):
-        run(code_blocks("docker.md", "Run a node")[0])
+        run(code_blocks("mount.md", "Run a node")[0])
         run("docker stop node")
         self.assertEqual(run("docker inspect --format '{{.State.ExitCode}}' node"), "0")
         run("docker start node")
@@ -32,7 +32,7 @@ class Image(unittest.TestCase):
     def test_directory_works_in_an_image_without_libraries(self):
         context = SCRATCH / "portable"
         context.mkdir()
-        (context / "Dockerfile").write_text(code_blocks("docker.md", "Add Sluice to any image")[0])
+        (context / "Dockerfile").write_text(code_blocks("mount.md", "Add Sluice to any image")[0])
         run(f"docker build -t portable {context}")
         run("docker run --rm --entrypoint sh portable -c 'test ! -e /lib && test ! -e /lib64 && test ! -e /usr'")
 

@@ -34,7 +34,7 @@ def setUpModule():
     os.environ.update(CREDENTIALS, BACKUP_URL=f"s3://backups/notes?endpoint=http://{kubernetes_node.ADDRESS}:9000",
                       PATH=f"{BUILD}:{os.environ['PATH']}")
     run(f"kubectl label namespace default {RESTRICTED}; kubectl create --filename - <<<'{json.dumps(SERVICE_MONITORS)}'")
-    run(code_blocks("kubernetes.md", "Install the plugin")[1], cwd=TOP)
+    run(code_blocks("kubernetes.md", "Cluster mode: install the plugin")[0], cwd=TOP)
 
 
 def enter_new_namespace(test, name):
@@ -90,7 +90,7 @@ class Chart(unittest.TestCase):
     def test_no_acknowledged_write_is_lost(self):
         self.top = copy_repository()
         try:
-            self.follow("Install")
+            self.follow("Cluster mode: run the application in every pod")
             self.writer = NoteWriter(get("service/notes")["spec"]["clusterIP"])
             self.writer.start()
             self.check_cluster()
@@ -100,7 +100,7 @@ class Chart(unittest.TestCase):
                 step()
                 self.check_cluster()
                 print(f"{step.__name__}: {len(self.writer.acknowledged)} writes, {len(self.writer.errors)} errors so far", flush=True)
-            self.follow("Remove")
+            self.follow("Cluster mode: remove it")
             self.assertEqual(pods(), {})
             eventually(lambda: "kubernetes.io~csi" not in run("cat /proc/mounts"), "no mount remains")
         except Exception:
@@ -156,8 +156,8 @@ r.urlopen("https://127.0.0.1:20202/v1/status", context=ssl._create_unverified_co
         run("kubectl exec notes-0 -- sh -c 'umask 077; echo text >/sluice/databases/private'")
         with open(self.top / "notes.yaml", "a", encoding="utf-8") as values:
             values.write('proxy: {passthrough: ["/static/*"], alwaysForward: ["/auth/*"]}\n')
-            values.write(code_blocks("kubernetes.md", "Monitor")[0])
-        self.follow("Upgrade")
+            values.write(code_blocks("kubernetes.md", "Cluster mode: monitor")[0])
+        self.follow("Cluster mode: upgrade")
         for name, pod in pods().items():
             self.assertNotEqual(pod["metadata"]["uid"], before[name]["metadata"]["uid"])
             self.assertEqual(run(f"kubectl exec {name} -- stat -c %a /sluice/databases/private"), "600")
@@ -184,9 +184,9 @@ r.urlopen("https://127.0.0.1:20202/v1/status", context=ssl._create_unverified_co
         def members():
             return json.loads(run(f"kubectl exec {primary()} -c sluice -- sluice status --json"))["election"]["members"]
         before, errors = pods(), len(self.writer.errors)
-        self.follow("Add nodes")
+        self.follow("Cluster mode: add nodes")
         eventually(lambda: len(members()) == 5, "the cluster has five members")
-        self.follow("Remove nodes")
+        self.follow("Cluster mode: remove nodes")
         self.assertEqual(len(members()), 3)
         self.assertEqual([pods()[name]["metadata"]["uid"] for name in PODS], [before[name]["metadata"]["uid"] for name in PODS])
         self.assertEqual(self.writer.errors[errors:], [])
@@ -236,7 +236,7 @@ r.urlopen("https://127.0.0.1:20202/v1/status", context=ssl._create_unverified_co
     def lose_one_volume(self):
         run("kubectl exec notes-1 -c sluice -- sluice cluster promote")
         volume = get("pvc/data-notes-1")["spec"]["volumeName"]
-        self.follow("What happens in a failure")
+        self.follow("Cluster mode: failures")
         eventually(lambda: "notes-1" in pods() and is_ready(pods()["notes-1"]), "the new pod is ready")
         self.assertNotEqual(get("pvc/data-notes-1")["spec"]["volumeName"], volume)
 
@@ -257,7 +257,7 @@ class SingleInstance(unittest.TestCase):
         enter_new_namespace(self, "one")
         self.top = copy_repository()
         try:
-            run(code_blocks("kubernetes.md", "Install an application that expects to be alone")[0].replace("/pocketbase,", "/pocketbase, --migrationsDir=/migrations,"),
+            run(code_blocks("kubernetes.md", "Cluster mode: run the application in one pod")[0].replace("/pocketbase,", "/pocketbase, --migrationsDir=/migrations,"),
                 cwd=self.top, seconds=300)
             self.writer = NoteWriter(get("service/pocketbase")["spec"]["clusterIP"], "/api/collections/notes/records")
             eventually(lambda: isinstance(request(self.writer.url, b"text=first"), dict), "the Service accepts a write", 60)
@@ -319,13 +319,13 @@ class SingleInstance(unittest.TestCase):
 
 
 class OtherChart(unittest.TestCase):
-    """The values of docs/guides/ephemeral.md, in a chart that knows nothing of Sluice."""
+    """The values of docs/guides/mount.md, in a chart that knows nothing of Sluice."""
 
     def test_rollouts_deletion_and_kill(self):
         enter_new_namespace(self, "ephemeral")
         self.top = copy_repository()
         try:
-            for block in code_blocks("ephemeral.md", "Add Sluice to someone else's Helm chart"):
+            for block in code_blocks("mount.md", "Add Sluice to someone else's Helm chart"):
                 run("BACKUP_URL=${BACKUP_URL/notes/other}\n" + block.replace("/pocketbase,", "/pocketbase, --migrationsDir=/migrations,"), cwd=self.top)
             self.roll_out()
             self.writer = NoteWriter(get("service/other")["spec"]["clusterIP"], "/api/collections/notes/records")
@@ -479,7 +479,7 @@ class ChartWithoutOptions(unittest.TestCase):
 
         change_tls("true", "https")
         token = get("secret/notes-token")["data"]
-        run(code_blocks("kubernetes.md", "Turn TLS on or off")[0], cwd=TOP, seconds=300)
+        run(code_blocks("kubernetes.md", "Cluster mode: turn TLS on or off")[0], cwd=TOP, seconds=300)
         self.assertNotEqual(get("secret/notes-token")["data"], token)
         change_tls("false", "http")
         writer.stop()

@@ -1,4 +1,4 @@
-"""The storage class on two Kubernetes nodes, as docs/guides/kubernetes-volumes.md installs it, under Pod Security `restricted`."""
+"""The storage class on two Kubernetes nodes, as docs/guides/kubernetes.md installs it, under Pod Security `restricted`."""
 
 import contextlib
 import datetime
@@ -14,7 +14,7 @@ from note_writer import NoteWriter, request
 from object_stores import CREDENTIALS
 from shell import BUILD, PROGRAMS, TOP, attempt, code_blocks, run, start_daemon
 
-GUIDE = "kubernetes-volumes.md"
+GUIDE = "kubernetes.md"
 MACHINES = {}
 SERVICES = "--namespace sluice-csi --selector app.kubernetes.io/name=sluice-volumes"
 TOLERATION = {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "tolerationSeconds": 10}
@@ -30,7 +30,7 @@ def setUpModule():
     os.environ.update(CREDENTIALS, BACKUP_URL=f"s3://backups/cluster?endpoint=http://{kubernetes_node.ADDRESS}:9000",
                       PATH=f"{BUILD}:{os.environ['PATH']}")
     run(f"kubectl label namespace default {RESTRICTED}")
-    run(code_blocks(GUIDE, "Install")[0], cwd=copy_repository())
+    run(code_blocks(GUIDE, "Volume mode: install")[0], cwd=copy_repository())
 
 
 def follow(heading, **variables):
@@ -139,7 +139,7 @@ class Volumes(unittest.TestCase):
             notes.move()
             print(f"a drain moved the pod in {time.monotonic() - began:.1f} s", flush=True)
             self.check_notes(notes)
-        follow("Upgrade", NODE=notes.node)
+        follow("Volume mode: upgrade", NODE=notes.node)
         self.check_notes(notes.await_new_pod())
 
     def test_lost_machine_loses_no_synchronous_write(self):
@@ -226,16 +226,16 @@ class Volumes(unittest.TestCase):
         self.check_notes(notes.await_new_pod())
 
     def test_clone_restore_and_removal(self):
-        follow("Use it")
+        follow("Volume mode: use it")
         notes = self.write_to(self.install(persistence={"existingClaim": "data"}))
         notes.writer.stop()
         early = notes.notes()
-        print(follow("Check a volume", NODE=notes.node))  # a named point uploads everything
+        print(follow("Volume mode: check a volume", NODE=notes.node))  # a named point uploads everything
         moment = datetime.datetime.now(datetime.timezone.utc).isoformat()
         request(notes.writer.url, b"late")
         late = notes.notes()
         run("helm uninstall notes --cascade foreground --wait=legacy")
-        follow("Clone or restore", TIME=moment)
+        follow("Volume mode: clone or restore", TIME=moment)
         self.assertEqual(self.read_claim("data-copy"), early)
         for annotations, expected in ({"sluice/at": "before-upgrade"}, early), ({"sluice/from": "data/1"}, late), ({}, set()):
             run("kubectl delete pvc data")

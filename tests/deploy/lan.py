@@ -52,8 +52,12 @@ class LanCase(unittest.TestCase):
 
     def follow(self, page, heading, prefix=()):
         """Runs the shell commands in one section of a page, and returns their output."""
+        return self.run_section(heading, "".join(code_blocks(page, heading, "sh")), prefix)
+
+    def run_section(self, heading, script, prefix=()):
+        """Like follow(), for a section's commands that the test has adapted as the page tells its reader to."""
         began = time.monotonic()
-        status, output = attempt("".join(code_blocks(page, heading, "sh")), cwd=WORKSTATION, prefix=prefix, seconds=600)
+        status, output = attempt(script, cwd=WORKSTATION, prefix=prefix, seconds=600)
         self.assertEqual(status, 0, f"{heading}:\n{output[-5000:]}\n{self.logs() if status else ''}")
         print(f"== {heading}, in {time.monotonic() - began:.1f} s\n{output[-2000:]}")
         return output

@@ -215,7 +215,7 @@ class TwoApplications(ProtectCase):
         self.sh("systemctl start gitea", "node3")
         self.assertEqual(len(self.running_giteas()), 1)
         self.add_data("fourth", "node2:8080")
-        self.follow(page, "Rehearse a failover")
+        self.follow(page, "Rehearse a failover", ["env", "INSTANCE=gitea"])
         self.reach_the_primary_through_haproxy()
         self.assertIn("fourth", self.sh(self.api.format("node2:8080") + "repos/alice/notes/contents/fourth"))
         self.wait_for("sluice status gitea", r"(?s)No problems.*node1 .*replica")

@@ -26,7 +26,7 @@ class Readme(unittest.TestCase):
 
 class LitefsGuide(unittest.TestCase):
     def test_image_imports_the_old_databases_and_starts_the_application(self):
-        guide = (TOP / "docs/guides/litefs.md").read_text(encoding="utf-8")
+        guide = (TOP / "docs/guides/migrate.md").read_text(encoding="utf-8").split("\n## From Litestream\n")[0]
         dockerfile, config = map(textwrap.dedent, re.findall(r"```\w+\n(.*?) *```", guide, re.S))
         context = SCRATCH / "litefs"
         (context / "volume/dbs/app.db/ltx").mkdir(parents=True)

@@ -48,13 +48,13 @@ class RecipeTests:
         super().setUp()
         self.path = f"../recipes/{self.page}.md"
         os.umask(0o022)
-        run(f"mkdir -p {APP} /etc/sluice /var/lib/sluice; cp {BUILD}/sluice /usr/local/bin")
+        run(f"mkdir -p {APP} /etc/sluice/app /var/lib/sluice-app; cp {BUILD}/sluice /usr/local/bin")
         for name in NODES:
             self.add_machine(name)
 
     def add_machine(self, name):
         mounts = "".join(f"mkdir -p {SCRATCH}/{name}{path}; mount --bind {SCRATCH}/{name}{path} {path}; "
-                         for path in ("/etc/sluice", "/var/lib/sluice", "/srv", "/run"))
+                         for path in ("/etc/sluice/app", "/var/lib/sluice-app", "/srv", "/run"))
         start_daemon(name, "unshare", "--net", "--mount", "--uts", "sh", "-ec", f"{mounts}hostname {name}; exec sleep infinity")
         pid = str(start_daemon.processes[-1].pid)
         wait_until(lambda: Path(f"/proc/{pid}/comm").read_text() == "sleep\n", 30, f"{name} has its namespaces")
@@ -88,8 +88,8 @@ class RecipeTests:
         self.follow(self.path, "Create the configuration")
         nodes = {}
         for name in NODES:
-            run(f"scp -p my-cluster/{name}/* my-cluster/backup.key root@{name}:/etc/sluice/", cwd=WORKSTATION)
-            start_daemon(name, "enter-" + name, "sluice", "mount", "--config", "/etc/sluice/sluice.yml")
+            run(f"scp -p my-cluster/{name}/* my-cluster/backup.key root@{name}:/etc/sluice/app/", cwd=WORKSTATION)
+            start_daemon(name, "enter-" + name, "sluice", "mount", "--config", "/etc/sluice/app/sluice.yml")
             nodes[name] = start_daemon.processes[-1]
         self.wait_until_healthy(NODES)
         try:

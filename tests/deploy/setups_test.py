@@ -34,12 +34,18 @@ class SetupCase(LanCase):
         Path(f"/proc/{machine.init}/root/etc/hosts").write_text(HOSTS)
 
     def logs(self):
-        return "\n\n".join(machine.run("journalctl --no-pager --lines 40 --unit sluice") for machine in self.machines.values())
+        return "\n\n".join(machine.run("journalctl --no-pager --lines 40 --unit 'sluice*'") for machine in self.machines.values())
 
     def wait_for_entries(self, entries, names=NODES):
         for name in names:
             wait_until(lambda name=name: attempt(f"curl -fs http://{name}:8080/litefs/health >/dev/null; curl -fs http://{name}:8080/")
                        == (0, entries), 90, self.logs, interval=0.5)
+
+    def start_guestbook_nodes(self):
+        for machine in self.machines.values():
+            machine.run("apt-get update; apt-get install -y python3 sqlite3")
+        _, start = code_blocks("failover.md", "Start the nodes")
+        self.run_section("Start the nodes", "INSTANCE=app\n" + start)
 
     def epoch(self):
         return json.loads(self.machines["node2"].run("sluice status --json"))["election"]["epoch"]
@@ -65,15 +71,16 @@ class OneServerCase(SetupCase):
 class OneServer(OneServerCase):
     def test_page_and_then_a_new_machine(self):
         first, second = self.shell_on("node1"), self.shell_on("node2")
-        self.assertRegex(self.follow("command.md", "On one server", first), "hello\nProtected.*\nNo problems")
-        self.machines["node1"].run("systemctl stop sluice")
-        self.copy("my-server")
-        self.assertRegex(self.follow("command.md", "On one server", second), "hello\nhello\nProtected.*\nNo problems")
+        self.assertRegex(self.follow(self.page, "Without a service", first), "hello\nProtected.*\nNo problems")
+        self.machines["node1"].run("systemctl disable --now sluice@app; cp /etc/sluice/app/backup.key /root")
+        self.copy("backup.key")
+        with_key = code_blocks(self.page, "Without a service")[0].replace(" -- ", " --backup-key-file backup.key -- ")
+        self.assertRegex(self.run_section("Without a service", with_key, second), "hello\nhello\nProtected.*\nNo problems")
 
 
 class OneServerWithoutDisk(OneServerCase):
     def test_deploy_that_overlaps(self):
-        secrets, command = code_blocks(self.page, "Without a lasting disk")
+        secrets, command = code_blocks("mount.md", "Without a persistent disk")
         token = run(secrets + 'echo "$SLUICE_TOKEN"', prefix=self.shell_on("node1")).splitlines()[-1]
         self.copy("backup.key")
         for name, entries in ("node1", ""), ("node2", "hello"):
@@ -83,7 +90,7 @@ class OneServerWithoutDisk(OneServerCase):
             run(f"curl -fsS --data hello http://{name}:8080/")
         self.machines["node1"].run("kill $(pidof sluice | tr ' ' '\\n' | sort -n | head -1); while pidof sluice; do sleep 0.2; done")
         self.assertEqual(run("curl -fsS --data again http://node2:8080/"), "hello\nhello\nagain")
-        restore = code_blocks("command.md", "Rehearse a restore")[0].replace("my-cluster/", "").replace("ssh root@node2 ", "")
+        restore = code_blocks("failover.md", "Rehearse a restore")[0].replace("my-cluster/", "").replace("ssh root@node2 ", "")
         self.assertRegex(run(restore, prefix=self.shell_on("node2")), "hello\nhello\nagain$")
 
     def logs(self):
@@ -92,11 +99,14 @@ class OneServerWithoutDisk(OneServerCase):
 
 class Failover(SetupCase):
     def test_page_and_then_the_loss_of_all_disks(self):
-        page, entries = "command.md", "hello\nstill here"
-        self.follow(page, "Create the configuration")
-        self.follow(page, "Start the nodes")
+        page, entries = "failover.md", "hello\nstill here"
+        self.follow(page, "Or begin with a command")
+        self.start_guestbook_nodes()
         before = self.epoch()
-        self.assertIn(entries, self.follow(page, "Rehearse a failover"))
+        run("curl -fsS --data hello http://node2:8080/")
+        # The guestbook accepts an entry at any path, so the request that waits for the failover can be a write.
+        failover = code_blocks(page, "Rehearse a failover")[0].replace("curl -fsS", "curl -fsS --data 'still here'")
+        self.assertIn(entries, self.run_section("Rehearse a failover", "INSTANCE=app\n" + failover))
         self.assertGreater(self.epoch(), before)
         self.assertIn(entries, self.follow(page, "Rehearse a restore"))
         self.wait_for_entries(entries)
@@ -104,13 +114,13 @@ class Failover(SetupCase):
         self.assertIn("encrypted", attempt('sluice restore "$BACKUP/guestbook.db"', cwd=SCRATCH)[1])
         self.assertIn("requires TLS", run("curl -s http://node1:20202/v1/status"))
         self.assertEqual(self.machines["node3"].run("stat -c %U /srv/databases/guestbook.db"), "www-data")
-        self.machines["node3"].run("for key in node.key backup.key access sluice.yml; do runuser -u www-data -- test ! -r /etc/sluice/$key; done")
+        self.machines["node3"].run("for key in node.key backup.key access sluice.yml; do runuser -u www-data -- test ! -r /etc/sluice/app/$key; done")
 
         for machine in self.machines.values():
-            machine.run("systemctl restart sluice")
+            machine.run("systemctl restart sluice@app")
             self.wait_for_entries(entries)
 
-        for step in "systemctl stop sluice", "find /var/lib/sluice -mindepth 1 -delete", "systemctl start sluice":
+        for step in "systemctl stop sluice@app", "find /var/lib/sluice-app -mindepth 1 -delete", "systemctl start sluice@app":
             for machine in self.machines.values():
                 machine.run(step)
         self.wait_for_entries(entries)
@@ -120,16 +130,16 @@ class GrowingServer(OneServerCase):
     names = NODES
 
     def test_server_becomes_a_cluster_that_replaces_its_authority(self):
-        self.follow("command.md", "On one server", self.shell_on("node1"))
-        run(f"cp -a /proc/{self.machines['node1'].init}/root/root/my-server my-cluster", cwd=WORKSTATION)
-        init = code_blocks("command.md", "Create the configuration")[0]
-        run("sluice cluster init my-cluster node1 node2 node3 --proxy-target 127.0.0.1:8000\n" + code_blocks("command.md", "Start the nodes")[0] +
-            "ssh root@node1 systemctl restart sluice", cwd=WORKSTATION, seconds=600)
+        self.follow(self.page, "Without a service", self.shell_on("node1"))
+        grow, = code_blocks("failover.md", "Create the configuration")
+        self.run_section("Create the configuration", grow.replace("gitea", "app").replace(":3000", ":8000"))
+        self.start_guestbook_nodes()
         self.wait_for_entries("hello")
 
+        init, = code_blocks("failover.md", "Or begin with a command")
         run(f"""mv my-cluster former; mkdir my-cluster; cp former/backup.key my-cluster; {init}
-                for node in node1 node2 node3; do ssh root@$node systemctl stop sluice; done
-                for node in node1 node2 node3; do scp -p my-cluster/$node/* root@$node:/etc/sluice/; ssh root@$node systemctl start sluice; done""",
+                for node in node1 node2 node3; do ssh root@$node systemctl stop sluice@app; done
+                for node in node1 node2 node3; do scp -p my-cluster/$node/* root@$node:/etc/sluice/app/; ssh root@$node systemctl start sluice@app; done""",
             cwd=WORKSTATION, seconds=600)
         self.wait_for_entries("hello")
         self.assertNotEqual(attempt("curl -fs --cacert my-cluster/ca.pem --cert former/node3/node.pem --key former/node3/node.key "
@@ -153,7 +163,7 @@ class EveryNode(SetupCase):
         self.wait_for_entries(entries, self.names)
         self.assertEqual(run("curl -fsS --data last http://edge1:8080/"), entries + "\nlast", "through node1, which is now a replica")
 
-        self.machines["node1"].run("systemctl stop sluice")
+        self.machines["node1"].run("systemctl stop sluice@app")
         wait_until(lambda: run("curl -s -o /dev/null -w '%{http_code}' http://edge1:8080/litefs/health") == "503", 60, self.logs, interval=0.5)
-        self.machines["node1"].run("systemctl start sluice")
+        self.machines["node1"].run("systemctl start sluice@app")
         self.wait_for_entries(entries + "\nlast", ["edge1"])

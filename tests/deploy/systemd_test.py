@@ -1,4 +1,4 @@
-"""The package's unit under real systemd, as docs/guides/systemd.md sets it up."""
+"""The package's single unit sluice.service under real systemd. The guides no longer teach it, but existing installations use it."""
 
 import json
 import unittest
@@ -8,6 +8,38 @@ from nodes import wait_until
 from shell import attempt, code_blocks
 from systemd_machine import SystemdMachine
 
+INSTALL = """
+apt-get update
+apt-get install -y ./sluice_*.deb sqlite3
+cat >/etc/sluice/sluice.yml <<END
+fuse:
+  dir: /srv/databases
+  owner: www-data    # the application's user
+data:
+  dir: /var/lib/sluice
+END
+sluice doctor
+systemctl enable --now sluice
+sluice status
+runuser -u www-data -- sqlite3 /srv/databases/app.db 'PRAGMA journal_mode=WAL; CREATE TABLE posts(body TEXT)'
+"""
+START_AFTER_THE_MOUNT = """
+mkdir -p /etc/systemd/system/my-app.service.d
+cat >/etc/systemd/system/my-app.service.d/sluice.conf <<END
+[Unit]
+Requires=sluice.service
+After=sluice.service
+[Service]
+Restart=on-failure
+RestartSec=1
+END
+systemctl daemon-reload
+systemctl restart my-app
+"""
+REMOVE = """
+apt-get purge -y sluice
+chattr -i /srv/databases
+"""
 # The application commits on one connection, logs each commit, and fails at its first error.
 APPLICATION = """
 cat >/usr/local/bin/my-app <<'END'
@@ -37,14 +69,10 @@ class Systemd(unittest.TestCase):
         self.addCleanup(self.machine.close)
         self.machine.boot()
         self.sh = self.machine.run
-        self.follow("Install")
+        self.sh(INSTALL)
         self.sh(APPLICATION)
-        self.follow("Start the application after the mount")
+        self.sh(START_AFTER_THE_MOUNT)
         self.wait_for_commits()
-
-    def follow(self, heading):
-        for block in code_blocks("systemd.md", heading):
-            self.sh(block)
 
     def journal(self):
         return self.sh("journalctl --no-pager --lines 60 --unit sluice --unit my-app")
@@ -75,7 +103,7 @@ class Systemd(unittest.TestCase):
         self.wait_for_commits()
 
         old_binary = self.sh("stat --format %i /usr/bin/sluice")
-        self.follow("Upgrade")
+        self.sh(code_blocks("operations.md", "Upgrade")[0])
         self.assertNotEqual(self.sh("stat --format %i /usr/bin/sluice"), old_binary)
         self.assertEqual(self.sh(f"readlink /proc/{self.worker()}/exe"), "/usr/bin/sluice")  # without " (deleted)"
         self.wait_for_commits()
@@ -85,7 +113,7 @@ class Systemd(unittest.TestCase):
         self.assertEqual(self.main_pid("my-app"), application)
 
     def check_removal(self):
-        self.follow("Remove")
+        self.sh(REMOVE)
         self.assertNotIn("/srv/databases", self.sh("cat /proc/mounts"))
         self.assertNotIn("sluice", self.sh("cat /proc/[0-9]*/comm || true").split())
         self.assertEqual(self.sh("sqlite3 /var/lib/sluice/fs/app.db 'PRAGMA integrity_check'"), "ok")

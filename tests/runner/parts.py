@@ -85,9 +85,7 @@ PARTS = (
              # These process too much data for the emulator.
              "PastTheLockPage", "DatabaseTest.LockPageIsNeverPartOfAChangeSet", "AtEveryPrefix", "Stream.WritersContinueDuringSnapshot",
              "SpilledTransactionKilledMidway.*_32768_"))),
-    Part("deploy", (*PACKAGING, "deploy/", ".dockerignore", "csi/", "README.md", "docs/recipes/", *HOST_CODE,
-                    *(f"docs/guides/{guide}.md" for guide in ("docker", "ephemeral", "every-node", "failover", "kubernetes", "litefs",
-                                                              "command", "kubernetes-volumes", "one-server", "systemd"))),
+    Part("deploy", (*PACKAGING, "deploy/", ".dockerignore", "csi/", "README.md", "docs/guides/", "docs/recipes/", *HOST_CODE),
          (INSTALL_AND_BUILD, f"$ROOT tests/deploy/prepare {PROGRAMS}", "$ROOT tests/deploy/prepare_systems 11 12 13"),
          "build/release", "deploy", ignores_code_until_release=True),
     Part("kernel", (*NODE_TESTS, *PACKAGING, "deploy/systemd/"),

@@ -189,7 +189,7 @@ class RealVersionedBucket(HistoryCase, S3Case):
         self.assertIn("could destroy it", self.doctor())
         self.assertEqual(self.mc("version", "enable", f"admin/{BUCKET}"), 0)
         self.assertIn("could destroy it", self.doctor())
-        policy = re.search(r"```json(.*?)```", (GUIDES / "hacked-server.md").read_text(encoding="utf-8"), re.S)[1]
+        policy = re.search(r"```json(.*?)```", (GUIDES / "backup-security.md").read_text(encoding="utf-8"), re.S)[1]
         policy_file = self.file("policy.json", json.dumps(json.loads(policy.replace("my-bucket", BUCKET))))
         for arguments in (["policy", "create", "admin", "sluice", policy_file], ["user", "add", "admin", "server", "serversecret"],
                           ["policy", "attach", "admin", "sluice", "--user", "server"]):

@@ -53,7 +53,7 @@ class DamagedLog(ClusterCase):
         middle.start()
         fault = status_of(primary)["fault"]
         self.assertIn(log_files(primary)[-1], fault)
-        self.assertIn("docs/guides/troubleshooting.md", fault)
+        self.assertIn("docs/reference/repairs.md", fault)
         self.assertIn('sluice_db_stopped{db="a.db"} 1', primary.get("/metrics")[1].decode())
         stdout, _ = self.sluice("status", "--url", primary.url)
         self.assertIn("a.db is STOPPED", stdout)
@@ -65,7 +65,7 @@ class DamagedLog(ClusterCase):
         settled_position(primary, edge, "b.db")
         edge.wait_ready()
         self.assertEqual(count(edge.path("a.db")), 50, "the edge has put its copy away")
-        # As docs/guides/troubleshooting.md says.
+        # As docs/reference/repairs.md says.
         middle.stop()
         primary.stop()
         with as_root():
