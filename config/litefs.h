@@ -1,4 +1,4 @@
-// Lets Sluice run in place of LiteFS (docs/guides/litefs.md). All functions are thread-safe.
+// Lets Sluice run in place of LiteFS (docs/guides/migrate.md). All functions are thread-safe.
 #pragma once
 
 #include <string>

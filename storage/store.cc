@@ -99,7 +99,7 @@ Error withheld_error() {
   return make_error(Errc::unavailable,
                     "this node became the primary without a complete copy or an intact backup, or its files "
                     "were changed while "
-                    "the node was stopped; see `sluice repair adopt` (docs/guides/troubleshooting.md, "
+                    "the node was stopped; see `sluice repair adopt` (docs/reference/repairs.md, "
                     "\"An incomplete database\")");
 }
 
@@ -358,7 +358,7 @@ Result<void> Store::open_existing() {
     if (!is_damage(opened.error())) return std::move(opened).error();
     MutexLock lock(mutex_);
     Error error = with_context("its change log cannot be used", std::move(opened).error());
-    error.message += " (docs/guides/troubleshooting.md, \"A damaged change log\")";
+    error.message += " (docs/reference/repairs.md, \"A damaged change log\")";
     damaged_.emplace(*name, std::move(error));
   }
   return {};

@@ -1,4 +1,4 @@
-// The keys of encrypted backups, and their file (docs/guides/backup-encryption.md).
+// The keys of encrypted backups, and their file (docs/guides/backup-security.md).
 #pragma once
 
 #include <array>

@@ -10,7 +10,7 @@
 
 namespace sluice::backup {
 
-/// A parsed backup URL (docs/guides/backup.md).
+/// A parsed backup URL (docs/guides/stores.md).
 struct Location {
   std::string scheme;   ///< s3, gs, abs or file
   std::string account;  ///< for abs

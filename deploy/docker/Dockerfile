@@ -1,5 +1,5 @@
 # docker build -f deploy/docker/Dockerfile -t sluice .
-# See docs/guides/docker.md.
+# See docs/guides/mount.md.
 FROM debian:12 AS build
 WORKDIR /src
 COPY deploy/setup deploy/setup

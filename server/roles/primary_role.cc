@@ -196,7 +196,7 @@ Result<void> PrimaryRole::repair(const std::string&, const std::vector<Pgno>&, c
   return make_error(
       Errc::unsupported,
       "this node is the primary, and only replicas can be repaired. Verify a replica, export the database "
-      "there and import it here with --replace (docs/guides/troubleshooting.md)");
+      "there and import it here with --replace (docs/reference/repairs.md)");
 }
 
 Result<void> PrimaryRole::force_follow() {
@@ -229,7 +229,7 @@ std::optional<Pos> PrimaryRole::position(storage::Database& database) {
 }
 
 void PrimaryRole::scrub_found(const std::string& name, const VerifyReport&) {
-  LOG_ERROR("{}: the primary cannot repair its own pages; see docs/guides/troubleshooting.md", name);
+  LOG_ERROR("{}: the primary cannot repair its own pages; see docs/reference/repairs.md", name);
 }
 
 // After the stop of a static primary, the operator may promote any replica. The node does not wait for those

@@ -1,4 +1,4 @@
-# See docs/guides/kubernetes.md and docs/guides/kubernetes-volumes.md.
+# See docs/guides/kubernetes.md.
 
 image: sluice-csi            # built from deploy/docker/Dockerfile with --target csi
 imagePullPolicy: IfNotPresent
