@@ -195,7 +195,7 @@ Result<void> PrimaryRole::publish_watermark(Watermark watermark) {
 Result<void> PrimaryRole::repair(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&) {
   return make_error(
       Errc::unsupported,
-      "this node is the primary, and only replicas can be repaired. Verify a replica, export the database "
+      "this node is the primary, and only replicas can be repaired. Check a replica, export the database "
       "there and import it here with --replace (docs/reference/repairs.md)");
 }
 
