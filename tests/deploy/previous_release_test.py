@@ -87,5 +87,5 @@ class Volume(PreviousReleaseCase):
         self.assertEqual(self.sh("docker exec app cat /data/note"), "latest")
         self.wait_for("sluice status", "No problems")
 
-        self.sh(f"sluice undo --instance notes {earlier}")
+        self.sh(f"docker stop app; sluice undo --instance notes {earlier}; docker start app")
         self.assertEqual(self.sh("docker exec app cat /data/note"), "earlier")
