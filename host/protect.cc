@@ -86,7 +86,7 @@ Result<void> resolve_settings(ProtectArguments& a) {
 }
 
 /// Completes the arguments for an application's command. Its user is the directory's owner, because the node
-/// gives that directory to --owner, and a rollback would not return it.
+/// would give the directory to --owner, but not the files in it.
 Result<void> resolve_command(ProtectArguments& a) {
   TRY(a.complete_environment());
   if (a.application.empty())
@@ -170,16 +170,18 @@ Result<Config> new_config(Machine& machine, ProtectArguments& a) {
 /// ProtectArguments::new_config_text if that changes it.
 Result<Config> amended_config(ProtectArguments& a) {
   TRY_ASSIGN(const Config config, a.instance().read_config());
-  if (a.alerts.empty() && a.settings.empty()) return config;
+  const std::string command = config.services.empty() ? a.exec_line() : "";
+  if (a.alerts.empty() && a.settings.empty() && command.empty()) return config;
   std::set<std::string> settings(a.settings.begin(), a.settings.end());
   settings.insert(config.settings.begin(), config.settings.end());
   const bool adds_settings = settings.size() > config.settings.size();
   TRY_ASSIGN(const std::string text, read_text_file(a.instance().config_file()));
   MountArguments arguments;
   arguments.config_file = a.instance().config_file();
-  arguments.config_text = merge_config(
-      text, "",
-      alert_lines(a.alerts) + (adds_settings ? settings_line({settings.begin(), settings.end()}) : ""));
+  arguments.config_text =
+      merge_config(text, "",
+                   command + alert_lines(a.alerts) +
+                       (adds_settings ? settings_line({settings.begin(), settings.end()}) : ""));
   if (arguments.config_text != text) a.new_config_text = *arguments.config_text;
   return make_config(std::move(arguments));
 }
@@ -206,16 +208,18 @@ Result<void> check_agrees(const ProtectArguments& a, const Config& config) {
     return refusal(
         fmt::format("the instance {0} protects {1}; choose another --name, or run `sluice unprotect {0}`",
                     a.name, config.mountpoint));
-  const std::string text =
-      value_or(read_text_file(a.instance().config_file()), retention_lines(a.retention) + a.exec_line(),
-               "a new instance gets these lines");
+  const std::string text = value_or(read_text_file(a.instance().config_file()), retention_lines(a.retention),
+                                    "a new instance gets these lines");
   const bool has_retention = std::ranges::all_of(a.retention, [&text](const auto& one) {
     return text.find(retention_lines({one})) != std::string::npos;
   });
+  const bool has_command =
+      a.application.empty() || (config.services.empty() && config.owner &&
+                                config.owner->uid == find_owner(a.owner).value_or(Owner()).uid);
   const bool has_compose = a.compose.empty() || has(config.services, Units{a.instance().compose_service()});
   if ((a.backup.empty() || a.backup == config.backup.first_url) && has(config.services, a.services) &&
       has_retention && has_compose && has(config.local.patterns, local.patterns) &&
-      config.health_check.ends_with(a.health_check) && text.find(a.exec_line()) != std::string::npos)
+      config.health_check.ends_with(a.health_check) && has_command)
     return {};
   return refusal(fmt::format(
       "{} has other settings; edit that file and run `sluice protect {}`, or `sluice unprotect {}` first",
@@ -271,7 +275,7 @@ Result<void> observe_plain_directory(Machine& machine, const ProtectArguments& a
   if (facts.was_given_key && directory.has_only_node_data())
     print_line(fmt::format("{} has the data of an earlier machine; using that instead of the backup",
                            directory.storage()));
-  else if (facts.has_services || facts.was_given_command)
+  else if (facts.has_services || !a.application.empty())
     TRY(directory.check_is_new());
   if (struct statvfs disk{}; ::statvfs(config.mountpoint.c_str(), &disk) == 0)
     facts.free_bytes = disk.f_bavail * disk.f_frsize;
@@ -323,7 +327,6 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
   facts.is_configured = facts.is_configured && a.new_config_text.empty();
   facts.was_given_key = !a.key_file.empty();
   facts.was_given_url = !a.backup.empty();
-  facts.was_given_command = !a.application.empty();
   facts.is_setting_aside = facts.stage == Stage::moving && path_exists(aside_record(instance));
   // An interrupted command has checked everything, and the application is down until its work is finished.
   if (facts.stage == Stage::plain) TRY(observe_plain_directory(machine, a, config, facts));

@@ -177,12 +177,11 @@ Result<ProtectPlan> plan_protect(const ProtectFacts& facts) {
   if (facts.restores_settings) plan.steps.push_back(restore_settings);
   plan.steps.push_back(start_node);
   add_confirmation(facts, plan);
-  if (!facts.has_services && !facts.was_given_command) return plan;
+  if (!facts.has_services) return plan;
 
-  // An application's command that fails is probably mistyped, so it counts as one that has run before.
   // An interrupted command has stopped the service itself. A restore that has begun stays, because the
   // service may only lack a setting, and a repetition would download everything again.
-  const bool has_run = facts.service_runs || facts.stage == Stage::moving || facts.was_given_command;
+  const bool has_run = facts.service_runs || facts.stage == Stage::moving;
   const bool restores = facts.stage == Stage::moving ? source == Source::elsewhere || !facts.has_files
                                                      : source == Source::elsewhere && facts.has_backup;
   make_reversible_before(restores ? start_node : has_run ? verify_backup : await_application, plan);

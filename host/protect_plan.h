@@ -44,7 +44,6 @@ struct ProtectFacts {
   bool has_backup = false;         ///< known only in Stage::plain
   bool was_given_key = false;      ///< with --backup-key-file
   bool was_given_url = false;      ///< with --backup
-  bool was_given_command = false;  ///< after `--`
   bool is_setting_aside = false;   ///< an interrupted command has decided to set the directory's files aside
   bool restores_settings = false;  ///< the backup has some that this machine is to get
   bool enforces_selinux = false;

@@ -364,16 +364,17 @@ class Command(ProtectCase):
         before = self.sh(describe)
         protect = f"sluice protect /srv/shop --backup {self.backup('shop')}"
         for rest, cause in (("", "command after `--`"), ("--service dbus -- sleep 999", "either"), ("--owner nobody -- sleep 999", "chown -R"),
-                            ("-- ./server", "full path"), ("-- sh -c 'echo no such option; exit 1'", "no such option")):
+                            ("-- ./server", "full path")):
             self.assertIn(cause, self.refused(f"{protect} {rest}"))
             self.assertEqual(self.sh(describe), before, rest)
 
+        self.assertIn("no such option", self.refused(f"{protect} -- sh -c 'echo no such option; exit 1'"))
         protect += """ --env COLOUR=red -- sh -c 'echo $(id -un) $COLOUR $AWS_ACCESS_KEY_ID >>/srv/shop/starts; exec sleep 999'"""
         self.assertIn("its backup is verified", self.sh(protect))
         self.assertEqual(self.sh("cat /srv/shop/starts"), "www-data red")
-        self.assertIn("other settings", self.refused(protect.replace("=red", "=blue")))
+        self.sh(protect.replace("=red", "=blue"))
         self.reboot()
-        self.wait_for("cat /srv/shop/starts", "red\nwww-data red")
+        self.wait_for("cat /srv/shop/starts", "^www-data red\nwww-data blue\nwww-data blue$")
         self.sh("sluice unprotect shop; ! pidof sleep")
         self.assertEqual(self.sh("sqlite3 /srv/shop/app.db 'SELECT * FROM t'"), "42")
 
