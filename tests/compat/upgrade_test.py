@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 from backup_case import now
 from cases import BINARY, ROOT, USER, ClusterCase, connect, integrity, wait_until
@@ -85,6 +86,8 @@ class UpgradeCase(ClusterCase):
     def start_previous_release(self, store_host, places, *init_options):
         """Sets self.nodes. `places` has the address of each machine, and the command that enters its network."""
         self.previous = program("sluice-" + PREVIOUS, "sluice")
+        self.enterContext(mock.patch.dict(os.environ))
+        os.environ.pop("SLUICE_LOCK_ORDER", None)  # that release has other mutexes
         Node.owner = None  # the configuration names it
         use_credentials()
         store = Minio(self.root, store_host)
