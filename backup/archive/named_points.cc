@@ -19,9 +19,8 @@ Result<std::vector<ObjectInfo>> list_if_present(ObjectStore& store, const std::s
 
 }  // namespace
 
-// Version 0.1 looks for neither databases nor files there.
 std::string named_point_directory(const std::string& name) {
-  return kTreeDirectory + "named/" + name;
+  return kCopiesDirectory + name;
 }
 
 Result<std::vector<NamedPoint>> list_named_points(ObjectStore& store) {

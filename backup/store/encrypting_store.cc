@@ -55,6 +55,11 @@ class EncryptingWriter final : public ObjectWriter {
   std::uint64_t chunks_ = 0;
 };
 
+/// A named point of version 0.2 is a backup of its own, so its objects have their names below its directory.
+std::string_view name_in_own_backup(std::string_view key) {
+  return key.starts_with(kCopiesDirectory) ? key.substr(key.find('/', kCopiesDirectory.size()) + 1) : key;
+}
+
 class EncryptingStore final : public ObjectStore {
  public:
   EncryptingStore(std::unique_ptr<ObjectStore> store, std::string root, const Result<Keys>& keys)
@@ -216,7 +221,7 @@ class EncryptingStore final : public ObjectStore {
                         url() + "/" + key +
                             " is not encrypted; omit --backup-key-file if the backup is plain, or add "
                             "--restore-unencrypted to a node's --restore-from");
-    auto cipher = Cipher::parse(keys_, header, root_ + key, key);
+    auto cipher = Cipher::parse(keys_, header, root_ + key, name_in_own_backup(key));
     if (cipher.has_error())
       return cipher.error().code == Errc::corrupt ? cipher.error()
                                                   : with_context(url() + "/" + key, cipher.error());

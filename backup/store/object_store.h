@@ -95,6 +95,8 @@ class ObjectStore {
 inline const std::string kInternalDirectory = ".sluice/";
 /// Holds the ordinary files, directories and links (backup/archive/tree.h). It can have many objects.
 inline const std::string kTreeDirectory = ".sluice-files/";
+/// Has a directory for each named point of version 0.2 (backup/archive/named_points.h).
+inline const std::string kCopiesDirectory = kTreeDirectory + "named/";
 
 /// True if `name`, a subdirectory of the store's root, is one of these two.
 inline bool is_reserved_directory(const std::string& name) {
