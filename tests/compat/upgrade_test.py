@@ -236,13 +236,17 @@ class Failover(UpgradeCase):
             pass
 
         self.upgrade_under_load(first)
-        self.assertFalse(self.kill_under_load(first).is_upgraded())
+        # Two members need the backup to lead, and the previous release cannot read this one's (docs/reference/versions.md).
+        can_go_back = self.size > 2
+        if can_go_back:
+            self.assertFalse(self.kill_under_load(first).is_upgraded())
         for node in middle:
             last.promote()
             self.upgrade_under_load(node)
         self.assertTrue(self.kill_under_load(last).is_upgraded())
         with self.load(self.nodes):
-            last.promote()
+            if can_go_back:
+                last.promote()
         self.upgrade_under_load(last)
 
         with self.load(self.nodes, may_fail=True):
