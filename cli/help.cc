@@ -253,7 +253,7 @@ void report_usage_error(const CLI::App& root, const std::string& message) {
     return;
   }
   print_error(usage_error(*command, message));
-  if (command->get_name() == "init" && !command->remaining().empty())
+  if ((command->get_name() == "init" || command->get_name() == "protect") && !command->remaining().empty())
     std::fputs("If that belongs to the application, put `--` before the application's command.\n", stderr);
   fmt::print(stderr, "Run '{} --help'.\n", full_name(*command));
 }

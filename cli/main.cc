@@ -28,7 +28,7 @@ void bound_heap() {
   ::mallopt(M_TRIM_THRESHOLD, 8 << 20);  // keep small ones: reusing a trimmed page costs page faults
 }
 
-/// Rewrites the command names of version 0.2, which work until 1.0. Those of LiteFS are among them.
+/// Rewrites the command names of version 0.2, which work until 1.0. LiteFS's commands need this too.
 void translate_former_names(std::vector<std::string>& arguments) {
   const auto rename = [&arguments](const std::string& former, const std::string& present) {
     const std::vector<std::string> before = split_list(former, " "), after = split_list(present, " ");
@@ -69,7 +69,7 @@ int run(int argc, char** argv) {
     print_error("warning: the LiteFS flag " + flag + " has no effect; remove it");
   if (!arguments.empty() && arguments.front() == "help") {
     arguments.erase(arguments.begin());
-    arguments.emplace_back("--help");
+    arguments.insert(std::ranges::find(arguments, "--"), "--help");
   }
   translate_former_names(arguments);
   const std::vector<std::string> application = take_application(arguments);

@@ -100,7 +100,8 @@ void add_protect_commands(CLI::App& app, std::vector<std::string> application, C
   command->footer(
       "Name the application's --service or --compose project, or end with `-- APP ARG...` to have Sluice run "
       "it.\n"
-      "Stops the application for a moment, and mounts Sluice at DIR. The bucket's credentials come from "
+      "Stops a service for a moment (stop a command yourself), and mounts Sluice at DIR. The bucket's "
+      "credentials come from "
       "variables such as "
       "AWS_ACCESS_KEY_ID.\nRepeat it after an interruption. `sluice protect NAME` restarts an instance with "
       "its edited configuration.");

@@ -85,27 +85,27 @@ Result<void> resolve_settings(ProtectArguments& a) {
   return {};
 }
 
-/// Completes the arguments for an application's command. Its user is the directory's owner, because the node
-/// would give the directory to --owner, but not the files in it.
+/// Completes the arguments for a command. --owner defaults to the directory's owner. Another one is refused
+/// if the directory's files stay, because the node changes the owner of only the top directory.
 Result<void> resolve_command(ProtectArguments& a) {
   TRY(a.complete_environment());
-  if (a.application.empty())
-    return a.owner.empty() && a.environment.empty()
-               ? Result<void>()
-               : refusal("--owner and --env are for a command after `--`; a service has its own");
+  if (a.application.empty() && a.owner.empty() && a.environment.empty()) return {};
+  if (a.application.empty()) return refusal("--owner and --env need the application's command after `--`");
   if (!a.services.empty() || !a.compose.empty())
     return refusal("name either the application's service or project, or its command");
-  std::error_code error;
-  struct stat directory{};
-  if (::stat(a.directory.c_str(), &directory) != 0) return {};
-  const std::string present = fmt::format("{}:{}", directory.st_uid, directory.st_gid);
-  if (a.owner.empty()) a.owner = present;
+  struct stat st{};
+  const bool keeps_directory = a.key_file.empty() && ::stat(a.directory.c_str(), &st) == 0;
+  const auto numbers = [](Owner one) { return fmt::format("{}:{}", one.uid, one.gid); };
+  const auto configured = value_or(a.instance().read_config(), {}, "a new instance has none").owner;
+  const std::string present = numbers(configured.value_or(Owner{st.st_uid, st.st_gid}));
+  if (a.owner.empty() && (configured || keeps_directory)) a.owner = present;
   const std::optional<Owner> wanted = find_owner(a.owner);
-  if (!wanted || fmt::format("{}:{}", wanted->uid, wanted->gid) == present ||
-      std::filesystem::is_empty(a.directory, error))
-    return {};
-  return refusal(fmt::format("{} belongs to {}; leave out --owner, or first run `chown -R {}:{} {}`",
-                             a.directory, present, wanted->uid, wanted->gid, a.directory));
+  if (!wanted) return refusal("--owner must name the user who runs the command, such as www-data");
+  std::error_code error;
+  const bool has_files = keeps_directory && !std::filesystem::is_empty(a.directory, error);
+  if (numbers(*wanted) == present || !(configured || has_files)) return {};
+  return refusal(fmt::format("{} belongs to {}; leave out --owner{}", a.directory, present,
+                             configured ? "" : ", or first change that with `chown -R`"));
 }
 
 /// Refuses what another instance has, and chooses a port that is free.
@@ -213,13 +213,10 @@ Result<void> check_agrees(const ProtectArguments& a, const Config& config) {
   const bool has_retention = std::ranges::all_of(a.retention, [&text](const auto& one) {
     return text.find(retention_lines({one})) != std::string::npos;
   });
-  const bool has_command =
-      a.application.empty() || (config.services.empty() && config.owner &&
-                                config.owner->uid == find_owner(a.owner).value_or(Owner()).uid);
   const bool has_compose = a.compose.empty() || has(config.services, Units{a.instance().compose_service()});
   if ((a.backup.empty() || a.backup == config.backup.first_url) && has(config.services, a.services) &&
       has_retention && has_compose && has(config.local.patterns, local.patterns) &&
-      config.health_check.ends_with(a.health_check) && has_command)
+      config.health_check.ends_with(a.health_check) && (a.application.empty() || config.services.empty()))
     return {};
   return refusal(fmt::format(
       "{} has other settings; edit that file and run `sluice protect {}`, or `sluice unprotect {}` first",
@@ -403,6 +400,7 @@ Result<void> unprotect(Machine& machine, const std::string& name_or_path, bool i
   TRY(ProtectSteps(machine, a, config, "").run(plan_unprotect(facts)));
   if (is_dry_run) return {};
   print_line(config.mountpoint + " is a plain directory again.");
+  if (!facts.has_services) print_line("Sluice no longer runs the application.");
   for (const std::string& aside : directory.places_aside())
     print_line("Files that `sluice protect` has set aside are in " + aside + ".");
   print_line(

@@ -184,7 +184,14 @@ Result<void> ProtectSteps::run(Step step) {
 
 /// Writes sluice.yml last, because that file makes the instance exist.
 Result<void> ProtectSteps::write_configuration() {
-  if (!a_.new_config_text.empty()) return write_text_file(instance_.config_file(), a_.new_config_text, 0600);
+  if (!a_.new_config_text.empty()) {
+    TRY_ASSIGN(auto stored, read_setup_arguments(instance_.config_dir()));
+    if (stored && !a_.application.empty()) {  // for `sluice cluster init --from`
+      std::tie(stored->application, stored->environment) = std::tie(a_.application, a_.environment);
+      TRY(write_setup_arguments(instance_.config_dir(), *stored));
+    }
+    return write_text_file(instance_.config_file(), a_.new_config_text, 0600);
+  }
   TRY(make_private_directory(instance_.config_dir()));
   TRY(install_key(a_));
   if (a_.has_credentials)

@@ -364,6 +364,7 @@ class Command(ProtectCase):
         before = self.sh(describe)
         protect = f"sluice protect /srv/shop --backup {self.backup('shop')}"
         for rest, cause in (("", "command after `--`"), ("--service dbus -- sleep 999", "either"), ("--owner nobody -- sleep 999", "chown -R"),
+                            ("--owner typo -- sleep 999", "must name the user"), ("--backup-key-file /etc/hostname -- sleep 999", "--owner"),
                             ("-- ./server", "full path")):
             self.assertIn(cause, self.refused(f"{protect} {rest}"))
             self.assertEqual(self.sh(describe), before, rest)
@@ -373,6 +374,8 @@ class Command(ProtectCase):
         self.assertIn("its backup is verified", self.sh(protect))
         self.assertEqual(self.sh("cat /srv/shop/starts"), "www-data red")
         self.sh(protect.replace("=red", "=blue"))
+        self.assertIn("COLOUR=blue", self.sh("cat /etc/sluice/shop/arguments.json"))
+        self.assertIn("leave out --owner", self.refused(protect.replace("--env", "--owner nobody --env")))
         self.reboot()
         self.wait_for("cat /srv/shop/starts", "^www-data red\nwww-data blue\nwww-data blue$")
         self.sh("sluice unprotect shop; ! pidof sleep")

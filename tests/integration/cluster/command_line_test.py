@@ -230,6 +230,7 @@ class Help(ClusterCase):
     def test_version_and_usage_errors(self):
         out, _ = self.sluice("version")
         self.assertRegex(out, r"^sluice \d+\.\d+\.\d+")
+        self.assertIn("Usage: sluice cluster run", self.sluice("help", "run", "--", "false")[0])
         self.sluice(code=2)
         self.sluice("fly", code=2)
         _, err = self.sluice("status", "--colour", code=2)
