@@ -77,7 +77,7 @@ void Destination::capture_recent_commits() {
 // such an upload is running or failing, cuts only let the databases go on.
 void Destination::make_cut() {
   if (monotonic_now() < next_cut_.load()) return schedule_cut(Duration::zero());
-  // This comes first, because an earlier cut may have taken a change of the manifest that nobody has noted.
+  // Before has_changes(), because a database's new mode or owner counts as a change only after this call.
   note_entries();
   if (!recorder_.has_changes()) return;
   capture_recent_commits();

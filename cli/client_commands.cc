@@ -239,7 +239,7 @@ Result<void> log_dump(const ClientArguments& a) {
   print_line(fmt::format("pages after    {}", h.commit));
   print_line(fmt::format("pre checksum   {}", to_hex(h.pre_apply_checksum)));
   print_line(fmt::format("post checksum  {}", to_hex(decoded.trailer.post_apply_checksum)));
-  print_line(fmt::format("file checksum  {} (verified)", to_hex(decoded.trailer.file_checksum)));
+  print_line(fmt::format("file checksum  {} (correct)", to_hex(decoded.trailer.file_checksum)));
   for (const std::string& line : pages) print_line(line);
   return {};
 }

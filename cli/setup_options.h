@@ -11,7 +11,7 @@ namespace sluice::cli {
 void add_mount_options(CLI::App* command, MountArguments& arguments);
 /// Adds --keep-within, --keep-daily and so on.
 void add_retention_options(CLI::App* command, host::RetentionArguments& arguments);
-/// Adds the options that both `init` and `protect` have.
+/// Adds the options that both `cluster init` and `protect` have.
 void add_setup_options(CLI::App* command, host::SetupArguments& arguments);
 
 /// Adds --heartbeat-url and --alert-command.

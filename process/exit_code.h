@@ -11,7 +11,7 @@ namespace sluice {
 /// See docs/reference/cli.md.
 enum ExitCode : int {
   kExitOk = 0,
-  kExitFailure = 1,          ///< the operation failed; `verify` found a mismatch
+  kExitFailure = 1,          ///< the operation failed; `db check` found a mismatch
   kExitUsage = 2,            ///< wrong flags or configuration
   kExitUnreachable = 3,      ///< a client command cannot reach the node
   kExitNotExecutable = 126,  ///< as in the shell: the application cannot be executed

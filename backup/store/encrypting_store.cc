@@ -55,7 +55,7 @@ class EncryptingWriter final : public ObjectWriter {
   std::uint64_t chunks_ = 0;
 };
 
-/// A named point of version 0.2 is a backup of its own, so its objects have their names below its directory.
+/// The name that the cipher authenticates. In a named point of version 0.2, it is relative to that point.
 std::string_view name_in_own_backup(std::string_view key) {
   return key.starts_with(kCopiesDirectory) ? key.substr(key.find('/', kCopiesDirectory.size()) + 1) : key;
 }

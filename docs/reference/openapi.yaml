@@ -102,7 +102,7 @@ paths:
   /v1/follow:
     post:
       operationId: follow
-      summary: Makes a replica follow the primary that it refuses
+      summary: Makes a replica rejoin the primary that it refuses
       x-role: admin
       parameters: [{name: force, in: query, required: true, schema: {const: true}}]
       responses: *ok

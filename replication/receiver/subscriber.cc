@@ -274,7 +274,7 @@ Result<void> SubscriberImpl::force_follow() {
   TRY(epochs()->adopt(std::max(epochs()->promised(), Epoch(1)), NodeId(0)));
   loop_.post([this] {
     if (trust_ != Trust::refused) return;
-    LOG_WARN("following {} by force", options_.primary_url);
+    LOG_WARN("rejoining {} by force", options_.primary_url);
     trust_ = Trust::force_pending;
     attempts_ = 0;
     if (!reconnect_timer_.armed()) return;

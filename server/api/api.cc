@@ -814,7 +814,7 @@ Result<VerifyReport> Api::verify_and_repair(const Call& call, storage::Database&
                                             const ProgressBoard::Entry& progress) {
   VerifyOptions options;
   options.before_batch = [&](Pgno first, std::uint64_t page_size) {
-    progress.set({"verifying", (first.value() - 1) * page_size, database.page_count() * page_size});
+    progress.set({"checking", (first.value() - 1) * page_size, database.page_count() * page_size});
   };
   options.cancelled = call.request.cancelled;
   const bool repair = flag(call.request, "repair");
@@ -841,7 +841,7 @@ Api::Response Api::verify(const Call& call) {
   // The checksums describe the last replicated content, so the difference does not indicate a bad disk.
   if (const auto& reports = store.unreplicated(); !report.ok() && reports.differs_from_log(database.name())) {
     return make_error(Errc::unsupported, "'" + database.name() +
-                                             "' cannot be verified, because it is not replicated: " +
+                                             "' cannot be checked, because it is not replicated: " +
                                              reports.reason(database.name()));
   }
   if (flag(request, "integrity")) {

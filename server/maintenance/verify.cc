@@ -23,7 +23,7 @@ class Verifier {
     for (bool more = true; more;) {
       if (options_.before_batch) options_.before_batch(Pgno(next_), database_.page_size());
       if (options_.cancelled && options_.cancelled())
-        return make_error(Errc::cancelled, "verification was stopped");
+        return make_error(Errc::cancelled, "the check was stopped");
       Result<bool> batch = read_batch();
       if (batch.has_error() && batch.error().code == Errc::busy) {
         TRY(pause(batch.error()));

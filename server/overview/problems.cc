@@ -81,7 +81,7 @@ void add_database_problems(ProblemList& list, const NodeStatus& status) {
                 "restart those processes; they can no longer write", describe_orphans);
   list.add_each(Kind::file, status.file_problems, error, "files have problems",
                 "fix the cause; a replica then fetches the file again", [](const auto& problem) {
-                  return fmt::format("the file {} is not in sync: {}", problem.first, problem.second);
+                  return fmt::format("the file {} is not up to date: {}", problem.first, problem.second);
                 });
   list.add_each(Kind::file_use, status.refused_files, warning, "files could not be modified or locked",
                 storage::kRefusalRemedy, [](const std::string& path) {

@@ -52,7 +52,7 @@ std::string primary_line(const json::object& primary) {
   if (primary.contains("refusal")) {
     line += ", REFUSED";
   } else if (text(primary, "connected") == "true") {
-    line += text(primary, "synced") == "true" ? ", connected, in sync" : ", connected, catching up";
+    line += text(primary, "synced") == "true" ? ", connected, up to date" : ", connected, catching up";
   } else {
     line += ", NOT connected";
   }

@@ -30,7 +30,7 @@ sluice:
     requests: {cpu: 100m, memory: 128Mi}
 
 replicas: 3
-runOn: primary               # one instance, on the primary; or all, for an application that keeps no state in memory
+runOn: primary               # only the primary runs the application; or all, for an application that keeps no state in memory
 sync: quorum                 # or async, or a number of nodes
 syncWait: auto               # with the proxy, response: synced commits and the responses wait for `sync`; without it, commit: all commits wait
 replicaWrites: forward       # with `runOn: all`: the application can write on every pod; wait is faster if all writes pass the proxy

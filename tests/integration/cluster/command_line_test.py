@@ -22,7 +22,7 @@ class Status(ClusterCase):
         self.assertRegex(out, r"(?m)^a\.db +\d")
         out, _ = self.sluice("status", environment={"SLUICE_URL": replica.url})
         self.assertRegex(out, r"(?m)^role +replica$")
-        self.assertIn("connected, in sync", out)
+        self.assertIn("connected, up to date", out)
         out, _ = self.sluice("status", "--json", "--url", replica.url)
         self.assertEqual(json.loads(out)["role"], "replica")
 
@@ -174,7 +174,7 @@ class VerifyAndLog(ClusterCase):
             self.assertEqual(int(following["min_txid"], 16), int(one["max_txid"], 16) + 1)
             self.assertEqual(following["pre_checksum"], one["post_checksum"])
         out, _ = self.sluice("repair", "log", "dump", "a.db", txid, "--url", primary.url)
-        self.assertIn("(verified)", out)
+        self.assertIn("(correct)", out)
         self.assertRegex(out, r"(?m)^page +\d+")
         target = os.path.join(self.root, "one.ltx")
         self.sluice_to_file(target, "repair", "log", "extract", "a.db", "1", "--url", primary.url)

@@ -127,5 +127,5 @@ class Progress(ClusterCase):
         self.addCleanup(db.close)
         fill(db, 1, start=5000)
         db.executescript("PRAGMA cache_size=1; BEGIN; UPDATE t SET text = upper(text)")
-        shown = self.on_terminal("verify", *url, meanwhile=lambda text: "verifying [" in text and db.rollback())
-        self.assertIn("a.db: verifying [", shown)
+        shown = self.on_terminal("db", "check", *url, meanwhile=lambda text: "checking [" in text and db.rollback())
+        self.assertIn("a.db: checking [", shown)
