@@ -360,7 +360,7 @@ class Uploads(BackupCase):
         theirs.stop()
         theirs.extra += ["--backup", self.url()]
         theirs.start()
-        self.assertIn("take-over", self.sync(theirs, code=1))
+        self.assertIn("sluice repair backup", self.sync(theirs, code=1))
         self.assertEqual(self.restored(), content)
         self.sluice("repair", "backup", "--url", theirs.url)
         self.assertEqual(self.restored(), other_content)

@@ -137,7 +137,7 @@ class Containment(TrustCase):
         with open(node.path("upload"), "w", encoding="ascii") as file:
             file.write("content")
         report = self.sluice("backup", "verify", "--url", node.url, code=1)[0]
-        for line in ("app.db: FAILED.*take-over", "reused.db: FAILED.*take-over", r"\(files\): restores to"):
+        for line in ("app.db: FAILED.*repair backup", "reused.db: FAILED.*repair backup", r"\(files\): restores to"):
             self.assertRegex(report, line)
         self.sluice("repair", "backup", "--url", node.url)
         wait_until(lambda: not self.failing(node), 60, lambda: str(self.failing(node)))
