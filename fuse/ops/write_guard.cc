@@ -46,7 +46,7 @@ int WriteGuard::refuse(const Op& op) const {
     case OpKind::write:
     case OpKind::truncate:
       // Readers also write the wal-index, and size it with ftruncate.
-      if (op.file == FileKind::shm) return 0;
+      if (op.file == FileKind::shm) return keeps_writers_out_ ? EROFS : 0;
       if (op.kind == OpKind::write && op.file == FileKind::wal && !op.unlinked && is_forwarding(op)) return 0;
       // Journals and WALs could only have been opened before this node became a replica.
       return is_observed(op.file) ? EROFS : 0;
@@ -68,6 +68,7 @@ int WriteGuard::refuse_open(const Op& op) const {
       // unixOpen opens an existing WAL read-only. With allow_write_opens, the node's WRITE lock blocks
       // SQLite.
       if (!op.write_access) return 0;
+      if (keeps_writers_out_) return EACCES;
       return op.kind == OpKind::open && options_.allow_write_opens && !op.write_only ? 0 : EACCES;
     case FileKind::journal:
     case FileKind::super_journal:

@@ -75,6 +75,9 @@ class WriteGuard final : public Observer, TreeObserver, FileObserver, SideFileOb
 
   /// Allows clients to open databases. Until then recovery is incomplete and opens fail with EAGAIN.
   void start_serving() { serving_ = true; }
+  /// Call before the node gives up SQLite's write locks. No further client can then get a writable WAL, or
+  /// reset the wal-index, which would lift the fence of Replica::stop().
+  void keep_new_writers_out() { keeps_writers_out_ = true; }
 
   bool can_run_inline(const Op& op) override { return !ends_forwarded_commit(op); }
   int run(const Op& op, FunctionRef<int()> perform) override;
@@ -118,6 +121,7 @@ class WriteGuard final : public Observer, TreeObserver, FileObserver, SideFileOb
   const ReplicatedNames& names_;
   const WriteGuardOptions options_;
   std::atomic<bool> serving_{false};
+  std::atomic<bool> keeps_writers_out_{false};
 };
 
 }  // namespace sluice::fuse

@@ -302,6 +302,8 @@ void ReplicaRole::release_mount() {
   forwarding_.stop();
   if (const auto known = subscriber()) known->stop();
   if (const auto following = follower()) following->stop();
+  if (const auto modes = parts_.config.write_modes(); modes.holds_write_locks && !modes.serves_locks)
+    guard_.keep_new_writers_out();
   if (replica_) replica_->stop();
 }
 

@@ -153,13 +153,21 @@ class ReplicaWrites(ClusterCase):
     def test_new_writer_cannot_begin_during_shutdown(self):
         self.stop_under_a_writer(lambda db: None)  # it has not looked for a WAL yet
 
-    def stop_under_a_writer(self, prepare):
+    def test_writer_cannot_begin_once_the_node_has_released_its_locks(self):
+        self.stop_under_a_writer(lambda db: None, is_late=True)
+
+    def stop_under_a_writer(self, prepare, is_late=False):
         _, replica, _ = self.make("wal", ("--replica-writes", "wait", "--set", "unmount-wait=500ms"))
         writer = connect(replica.path("a.db"), timeout=60, check_same_thread=False)
         self.addCleanup(writer.close)
         prepare(writer)
         outcome = []
-        thread = threading.Thread(target=self.try_to_write, args=(writer, outcome))
+
+        def write():
+            if is_late:
+                wait_until(lambda: "is in use by" in replica.log_tail(), 30, replica.log_tail, interval=0.005)
+            self.try_to_write(writer, outcome)
+        thread = threading.Thread(target=write)
         thread.start()
         replica.stop()
         thread.join(90)
