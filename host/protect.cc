@@ -93,6 +93,8 @@ Result<void> resolve_command(ProtectArguments& a) {
   if (a.application.empty()) return refusal("--owner and --env need the application's command after `--`");
   if (!a.services.empty() || !a.compose.empty())
     return refusal("name either the application's service or project, or its command");
+  const auto earlier = value_or(read_setup_arguments(a.instance().config_dir()), {}, "they are optional");
+  if (earlier && a.environment.empty()) a.environment = earlier->environment;
   struct stat st{};
   const bool keeps_directory = a.key_file.empty() && ::stat(a.directory.c_str(), &st) == 0;
   const auto numbers = [](Owner one) { return fmt::format("{}:{}", one.uid, one.gid); };

@@ -374,10 +374,11 @@ class Command(ProtectCase):
         self.assertIn("its backup is verified", self.sh(protect))
         self.assertEqual(self.sh("cat /srv/shop/starts"), "www-data red")
         self.sh(protect.replace("=red", "=blue"))
+        self.sh(protect.replace("--env COLOUR=red", "").replace("999", "998"))
         self.assertIn("COLOUR=blue", self.sh("cat /etc/sluice/shop/arguments.json"))
         self.assertIn("leave out --owner", self.refused(protect.replace("--env", "--owner nobody --env")))
         self.reboot()
-        self.wait_for("cat /srv/shop/starts", "^www-data red\nwww-data blue\nwww-data blue$")
+        self.wait_for("cat /srv/shop/starts", "^www-data red(\nwww-data blue){3}$")
         self.sh("sluice unprotect shop; ! pidof sleep")
         self.assertEqual(self.sh("sqlite3 /srv/shop/app.db 'SELECT * FROM t'"), "42")
 
