@@ -704,6 +704,8 @@ class Forwarding(FilesCase):
         successor.start()
         link.target_port, link.bytes_per_s = successor.port, None
         link.heal()
+        # The replica sends its version again in the background. The barrier covers only what the primary has.
+        wait_content(successor, "upload", b"content")
         assert_same_tree(successor, replica)
 
     def test_writers_follow_renames_that_a_crashed_primary_had_not_recorded(self):
