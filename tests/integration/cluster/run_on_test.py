@@ -377,7 +377,7 @@ class OtherContainer(SingleAppCase):
         first.promote()
         self.assertEqual(send(second, "GET", "/")["reads"], 2)
         self.assertFalse(accepts_connections(second.host, second.app_port))
-        os.kill(child_of(container.pid, "run"), signal.SIGTERM)
+        os.kill(child_of(container.pid, "cluster"), signal.SIGTERM)
         self.assertEqual(container.wait(30), 0)
         self.assert_no_overlap()
         with contextlib.closing(connect(first.path("app.db"))) as db:

@@ -516,7 +516,8 @@ class Elections(ClusterCase):
                 wait_until(lambda: len(members(self.primary)) == 1, 30, "the replica is out of sync")
                 snapshot, counter = self.take_snapshot()
                 write(self.primary, 10)
-                settled_position(self.primary, self.replica, "a.db")
+                # No barrier can pass while the other database lags.
+                wait_until(lambda: self.replica.position("a.db") == self.primary.position("a.db"), 60, self.replica.log_tail)
                 wait_until(lambda: self.recorded_counter() > counter, 20, "the record has a later counter")
                 self.assertEqual(self.replica.position("lagging.db"), held)
         self.assert_does_not_lead_alone(snapshot)
