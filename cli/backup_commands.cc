@@ -310,7 +310,7 @@ Result<void> shorten_retention(const ApiClient& primary, bool is_confirmed) {
   return {};
 }
 
-Result<void> remove_point(BackupArguments a) {
+Result<void> remove_point(const BackupArguments& a) {
   if (a.point.empty() && !a.removes_expired)
     return make_error(Errc::invalid_argument, "name a point, or add --expired");
   TRY_ASSIGN(const auto volume, host::mount_idle_volume(a, host::RunningContainers::allowed));

@@ -1,7 +1,7 @@
 #include "host/application.h"
 
 #include <boost/json.hpp>
-#include <ranges>
+#include <boost/range/adaptor/reversed.hpp>
 #include <thread>
 
 #include "config/config.h"
@@ -48,7 +48,7 @@ Result<ApplicationNodes> find_application_nodes(const ApiClient& client) {
 // The primary, which is last in `nodes`, goes first and records the stop for the whole cluster. The requests
 // to the other nodes wait until their applications have exited.
 Result<void> stop_application(const ApplicationNodes& nodes, StopReason reason) {
-  for (const ApplicationNode& node : std::views::reverse(nodes))
+  for (const ApplicationNode& node : boost::adaptors::reverse(nodes))
     TRY(post_application_action(node, "stop", reason == StopReason::restore ? "?restore=1" : ""));
   return {};
 }
@@ -66,7 +66,7 @@ Result<void> end_stop_for_restore(const ApplicationNodes& nodes) {
 // A restart also helps a service that was stopped through systemd, and ends the pause after a failure.
 Result<void> start_application(const ApplicationNodes& nodes) {
   Result<void> outcome;
-  for (const ApplicationNode& node : std::views::reverse(nodes)) {
+  for (const ApplicationNode& node : boost::adaptors::reverse(nodes)) {
     const bool is_up = node.state == "running" || node.state == "starting";
     if (auto started = post_application_action(node, is_up ? "start" : "restart"); started.has_error())
       outcome = started;

@@ -120,7 +120,7 @@ bool PointRecorder::splits_rename(const std::string& name) const {
     const auto found = positions_.find(one);
     return found != positions_.end() ? std::optional(found->second) : std::nullopt;
   };
-  return std::ranges::any_of(context_.renames.of(name), [&](const storage::Rename& rename) {
+  return std::ranges::any_of(context_.renames.of(name), [&](const storage::Rename& rename) REQUIRES(mutex_) {
     const auto source = position_of(rename.from);
     const auto target = position_of(rename.to);
     const auto database = local_.find(rename.from);

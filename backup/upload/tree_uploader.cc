@@ -372,9 +372,9 @@ Result<void> TreeUploader::upload_contents(Points& changes, std::uint64_t first_
   if (!is_embedded) set_progress(Progress{monotonic_now(), bytes, bytes});
   auto next = in_order.begin();
   // The record comes first, so that no stored pack is unknown. It counts only if its pack exists.
-  packs.before_storing = [&, unrecorded = next](
-                             const PackId& pack,
-                             std::uint64_t size) mutable NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
+  auto unrecorded = next;
+  packs.before_storing = [&](const PackId& pack, std::uint64_t size)
+                             NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
     const auto first = std::exchange(unrecorded, next);
     if (size < kResumablePackBytes || !unfinished_) return {};
     Points record{{Point{.identity = first_use}}};

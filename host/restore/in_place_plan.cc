@@ -1,6 +1,6 @@
 #include "host/restore/in_place_plan.h"
 
-#include <ranges>
+#include <boost/range/adaptor/reversed.hpp>
 
 #include "config/config.h"
 #include "storage/tree/manifest/extended_attributes.h"
@@ -71,7 +71,7 @@ Result<void> plan_removals(const ManifestEntries& wanted, Extent extent, const P
   for (const std::string& path : present.unlisted) add_with_parents(path, staying);
   for (const auto& [path, database] : present.databases)
     if (database.is_excluded) add_with_parents(path, staying);
-  for (const auto& [path, entry] : std::views::reverse(present.entries)) {
+  for (const auto& [path, entry] : boost::adaptors::reverse(present.entries)) {
     const EntryType next = entry_at(wanted, path).type;
     if (next == entry.type) continue;
     const bool must_stay =
@@ -158,7 +158,7 @@ Result<InPlacePlan> plan_in_place(const WantedState& wanted, const PresentState&
     changed.insert(change.path);
     changed_directories.insert(storage::manifest_parent(change.path));
   }
-  for (const auto& [path, entry] : std::views::reverse(entries)) {
+  for (const auto& [path, entry] : boost::adaptors::reverse(entries)) {
     const bool was_changed = changed.contains(path) || changed_directories.contains(path);
     if (was_changed && (entry.is_file() || entry.type == EntryType::symlink))
       continue;  // its attributes are set before it is renamed into place
