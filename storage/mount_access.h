@@ -27,6 +27,8 @@ class MountAccess {
   /// Like open() of an existing file, but does not wait for a client that has locked one of its directories.
   /// Watchers of those directories get no events for the descriptor.
   virtual Result<UniqueFd> open_directly(const std::string& path, int flags) { return open(path, flags); }
+  /// The same in every mode of the mount, for a thread that is serving a client's request.
+  virtual Result<UniqueFd> open_for_request(const std::string& path, int flags) { return open(path, flags); }
   /// The mount's root, for the functions of base/confined.h. They then act as a client does.
   virtual Result<UniqueFd> open_root() { return make_error(Errc::unsupported, "this mount has no root"); }
   /// True if SQLite's locks are on the backing files (decision 0023). Otherwise they are on the mount's

@@ -60,10 +60,14 @@ Result<UniqueFd> ClientLocks::open(const std::string& path, int flags, unsigned 
   return fd;
 }
 
+// Unless the mount serves locks, no request waits for replication.
+Result<UniqueFd> ClientLocks::open_directly(const std::string& path, int flags) {
+  return serves_locks() ? open_for_request(path, flags) : open(path, flags, 0);
+}
+
 // Each lookup has a name of its own, so that the kernel cannot answer it with another thread's file. After
 // any failure, as with a real file that has the directory's name, this falls back to open().
-Result<UniqueFd> ClientLocks::open_directly(const std::string& path, int flags) {
-  if (!serves_locks()) return open(path, flags, 0);  // no request waits for replication
+Result<UniqueFd> ClientLocks::open_for_request(const std::string& path, int flags) {
   {
     TRY_ASSIGN(const UniqueFd root, open_mount_point());
     const OwnThreads::Scope own(p_.own_threads, path);

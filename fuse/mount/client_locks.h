@@ -24,6 +24,7 @@ class ClientLocks : public storage::MountAccess {
   bool serves_locks() const override { return p_.serves_locks; }
   Result<UniqueFd> open(const std::string& path, int flags, unsigned mode) override;
   Result<UniqueFd> open_directly(const std::string& path, int flags) override;
+  Result<UniqueFd> open_for_request(const std::string& path, int flags) override;
   Result<UniqueFd> open_backing(const std::string& path, int flags, unsigned mode) override;
   Result<void> truncate(int mount_fd, std::uint64_t size) override;
   void invalidate(const std::string& path, std::uint64_t offset, std::uint64_t length) override;

@@ -129,12 +129,17 @@ void CapturePipeline::open_index() {
 
 std::shared_ptr<const ShmView> CapturePipeline::make_index_view(MountAccess& access) {
   auto backing = files_.open("-shm");
-  auto probe = access.open(name() + "-shm", O_RDWR);
+  // With a quorum, a client's write to the WAL may be waiting for this thread. A rename locks the directory,
+  // and then waits for the page of that write, so this must not wait for the directory.
+  auto probe =
+      uses_quorum_ ? access.open_for_request(name() + "-shm", O_RDWR) : access.open(name() + "-shm", O_RDWR);
   if (probe.has_error() && probe.error().code != Errc::not_found && !context_.stopping.load())
     LOG_WARN("{}: cannot open its -shm: {}", name(), probe.error().message);
   if (backing.has_error() || *backing == nullptr || probe.has_error()) return nullptr;
   if (!access.passthrough()) *backing = nullptr;
-  auto file = uses_quorum_ ? access.open_for_locks(name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());
+  auto file = !uses_quorum_           ? Result<UniqueFd>(UniqueFd())
+              : access.serves_locks() ? access.open_for_locks(name(), O_RDONLY)
+                                      : access.open_for_request(name(), O_RDONLY);
   auto locks = access.serves_locks() ? access.open_for_locks(name() + "-shm", O_RDONLY) : UniqueFd();
   if (file.has_error() || locks.has_error()) return nullptr;
   return std::make_shared<const ShmView>(*backing, std::move(*probe), std::move(*file), std::move(*locks));
