@@ -73,6 +73,7 @@ foreach(class ${gate_classes})
   list(LENGTH cases_of_${class} count)
   set_property(TEST cluster.${class} PROPERTY COST ${count})
 endforeach()
+list(FILTER repeated_cases EXCLUDE REGEX "^costs_test")  # its counts are those of passthrough
 foreach(case ${repeated_cases})
   sluice_command_test(cluster.plain.${case} FULL ENV ${env} SLUICE_TEST_IO=plain COMMAND ${unittest} ${case})
 endforeach()
