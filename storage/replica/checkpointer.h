@@ -42,6 +42,8 @@ class Checkpointer {
   /// True from a failed backfill of a private WAL until a later one succeeds. Clients must not read
   /// meanwhile. Thread-safe.
   bool is_half_written() const { return is_half_written_; }
+  /// Call after closing a file that was removed or replaced. Its fence may have failed a running backfill.
+  void forget_file() { is_half_written_ = false; }
   /// Backfills everything, and gives up the files locked against readers and with the WAL closed. `prepare`
   /// runs just before that, and can still fail without effect. Errc::busy if a client keeps its lock for
   /// `wait_ms`.

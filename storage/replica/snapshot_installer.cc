@@ -583,6 +583,7 @@ Result<void> SnapshotInstaller::put_in_place(const std::string& image, std::uint
     const Result<void> replaced = context_.placement().replace(name_, image, page_size);
     files_.close();
     TRY(replaced);
+    checkpointer_.forget_file();
   } else {
     files_.close();
     context_.options.listener->on_progress(name_);  // its creator may be waiting for a quorum with this node
@@ -641,6 +642,7 @@ Result<void> SnapshotInstaller::remove_files() {
   // Close even after an error: the open files may be unlinked, and must not receive a snapshot.
   files_.close();
   TRY(removed);
+  checkpointer_.forget_file();
   return remove_snapshots();
 }
 
