@@ -595,7 +595,7 @@ class Overlap(BackupCase):
         old, new = self.overlap()
         add_rows(old.path("added.db"))
         self.sync(old)
-        add_rows(new.path("added.db"), 1)
+        execute(new.path("added.db"), "CREATE TABLE own(x)")  # one commit, because its upload ends the writes
         self.assertIn("added.db: another server", self.await_refusal(new))
 
     def test_each_remedy_says_what_it_drops(self):
