@@ -12,6 +12,7 @@
 #include <algorithm>
 #include <cstdio>
 #include <exception>
+#include <set>
 
 #include "cli/commands.h"
 #include "cli/help.h"
@@ -53,10 +54,8 @@ void translate_former_names(std::vector<std::string>& arguments) {
 std::vector<std::string> take_application(std::vector<std::string>& arguments) {
   const auto dashes = std::ranges::find(arguments, "--");
   if (dashes == arguments.end()) return {};
-  const std::string& command = arguments[arguments.front() == "cluster" ? 1 : 0];
-  if (command != "protect" && command != "mount" && command != "doctor" && command != "init" &&
-      command != "run")
-    return {};
+  const std::set<std::string> with_application = {"doctor", "init", "mount", "protect", "run"};
+  if (!with_application.contains(arguments[arguments.front() == "cluster" ? 1 : 0])) return {};
   std::vector<std::string> application(dashes + 1, arguments.end());
   arguments.erase(dashes, arguments.end());
   return application;

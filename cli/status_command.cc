@@ -52,8 +52,8 @@ class MachinePage final : public net::HttpHandler {
   const std::function<std::vector<ClusterStatus>()> statuses_;
 };
 
-/// Prints a link with a new token, and serves the status page on loopback to whoever has that token (decision
-/// 0056). Returns only if it cannot listen. `statuses` is called on other threads, and may block.
+/// Prints a link with a new token, and serves the status page on loopback to requests with that token
+/// (decision 0056). Returns only if it cannot listen. `statuses` is called on other threads, and may block.
 Result<void> serve_page(std::function<std::vector<ClusterStatus>()> statuses) {
   constexpr std::uint16_t kUsualPort = 20200;  // so that a tunnel can stay in a user's SSH configuration
   TRY_ASSIGN(const std::string token, random_token());

@@ -192,8 +192,10 @@ Result<void> TreeUploader::upload_changes(bool checks_all, const AroundRead& aro
   };
   if (held != nullptr)
     std::tie(cursor_, point.update) = std::tie(held->end, held->all);
+  else if (around_read)
+    around_read(read);
   else
-    around_read ? around_read(read) : void(read());
+    read();
   // After a power failure, the node would take files that only the backup has for another server's.
   ignore_error(local_.manifest_file().sync(), "a full disk must not stop the backup");
   std::set<std::string> touched = keep_only_changes(point.update);

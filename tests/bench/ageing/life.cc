@@ -1,11 +1,10 @@
 // Lets a server live for days in simulated time, with the real uploaders and maintainers and a store in
-// memory. tests/bench/ageing/run explains the
-// workload.
+// memory. tests/bench/ageing/run explains the workload.
 //
-//   bench_life async|backup FIRST_MS FROM_HOUR TO_HOUR [--load FILE] --save FILE
+//   bench_life async|backup FIRST_MS HOURS FILE
 //
-// The server began at FIRST_MS. The output is a JSON object with the requests of the last day. After
-// --load, it has those of the last 12 hours, which leaves out the compaction of the old objects.
+// The server begins at FIRST_MS, and FILE receives the store's objects. The output is a JSON object with the
+// requests of the last day.
 #include <sqlite3.h>
 
 #include <cstring>
@@ -100,16 +99,6 @@ class CountingStore final : public ObjectStore {
     for (const auto& [key, object] : objects_)
       out << key << ' ' << object.bytes.size() << ' ' << object.stored_ms << '\n' << as_text(object.bytes);
     CHECK(out.flush().good());
-  }
-  void load(const std::string& path) {
-    std::ifstream in(path, std::ios::binary);
-    std::string key;
-    std::int64_t stored_ms = 0;
-    for (std::size_t size = 0; in >> key >> size >> stored_ms && in.ignore();) {
-      Stored& object = objects_[key] = {Bytes(size), stored_ms};
-      in.read(reinterpret_cast<char*>(object.bytes.data()), static_cast<std::streamsize>(size));
-    }
-    CHECK(!objects_.empty());
   }
 
  private:
@@ -232,13 +221,13 @@ class Application final : public storage::PageSource {
 /// Calls the uploaders and maintainers at the times at which a Destination does.
 class Server {
  public:
-  Server(storage::Store& local, CountingStore& remote, Application& application, Epoch epoch, bool is_awaited)
+  Server(storage::Store& local, CountingStore& remote, Application& application, bool is_awaited)
       : remote_(remote),
         application_(application),
         is_awaited_(is_awaited),
         term_(local, remote, kDatabase, Policy(),
-              {7, {{epoch, 1, NodeId(1), storage::EpochStart::election}}}) {
-    must(term_.keeper.load(epoch != Epoch(1)));
+              {7, {{Epoch(1), 1, NodeId(1), storage::EpochStart::election}}}) {
+    must(term_.keeper.load(false));
   }
 
   void run_second(std::int64_t second) {
@@ -281,14 +270,12 @@ class Server {
 
 int live(const std::vector<std::string>& arguments) {
   const std::int64_t first_ms = std::stoll(arguments.at(2));
-  const std::int64_t from = std::stoll(arguments.at(3)) * kSecondsPerHour;
-  const std::int64_t to = std::stoll(arguments.at(4)) * kSecondsPerHour;
-  const std::int64_t counted_from = std::max(from, to - (from == 0 ? 24 : 12) * kSecondsPerHour);
+  const std::int64_t to = std::stoll(arguments.at(3)) * kSecondsPerHour;
+  const std::int64_t counted_from = std::max<std::int64_t>(0, to - 24 * kSecondsPerHour);
   silence_logging();
   SimulatedClock clock;
   clock.ms = first_ms;
   CountingStore remote(clock);
-  if (arguments.at(5) == "--load") remote.load(arguments.at(6));
   const test::TempDir directory(test::TempDir::memory_parent());
   storage::StoreOptions options;
   options.data_dir = directory.file("data");
@@ -300,18 +287,16 @@ int live(const std::vector<std::string>& arguments) {
     // compaction.
     clock.ms = first_ms + second * 1000 + 990;
     application.work(second);
-    if (second < from) continue;
     if (second == counted_from) remote.puts = remote.lists = remote.gets = 0;
     application.capture();
-    if (!server)
-      server.emplace(*local, remote, application, Epoch(from == 0 ? 1 : 2), arguments.at(1) == "backup");
+    if (!server) server.emplace(*local, remote, application, arguments.at(1) == "backup");
     clock.ms += 50;
     server->run_second(second);
   }
   std::cout << fmt::format(R"({{"seconds": {}, "PUT": {}, "LIST": {}, "GET": {}}})", to - counted_from,
                            remote.puts.load(), remote.lists.load(), remote.gets.load())
             << std::endl;
-  remote.save(arguments.back());
+  remote.save(arguments.at(4));
   return 0;
 }
 
