@@ -451,9 +451,8 @@ class DocumentLeaser final : public Leaser {
 
 }  // namespace
 
-Result<std::unique_ptr<Leaser>> make_document_leaser(std::unique_ptr<DocumentStore> store,
-                                                     std::unique_ptr<DocumentStore> parting,
-                                                     DocumentLeaserOptions options) {
+Result<std::unique_ptr<Leaser>> make_document_leaser(
+    FunctionRef<Result<std::unique_ptr<DocumentStore>>()> connect, DocumentLeaserOptions options) {
   if (options.ttl < milliseconds(100) || options.ttl > std::chrono::hours(1))
     return make_error(Errc::invalid_argument, "a lease's TTL must be between 0.1 seconds and an hour");
   if (options.margin <= Duration::zero() || options.margin > options.ttl / 2)
@@ -461,6 +460,8 @@ Result<std::unique_ptr<Leaser>> make_document_leaser(std::unique_ptr<DocumentSto
                       "a lease's margin must be positive and at most half of its TTL");
   if (options.poll_interval <= Duration::zero() || options.poll_interval > options.ttl / 2)
     return make_error(Errc::invalid_argument, "the poll interval must be positive and at most half the TTL");
+  TRY_ASSIGN(auto store, connect());
+  TRY_ASSIGN(auto parting, connect());
   return std::unique_ptr<Leaser>(
       std::make_unique<DocumentLeaser>(std::move(store), std::move(parting), options));
 }

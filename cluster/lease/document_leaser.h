@@ -12,6 +12,7 @@
 #include <memory>
 
 #include "base/clock.h"
+#include "base/function_ref.h"
 #include "cluster/lease/document_store.h"
 #include "cluster/lease/lease.h"
 
@@ -32,10 +33,9 @@ struct DocumentLeaserOptions {
   Clock* clock = &system_clock();
 };
 
-/// `parting` is a second client for the same documents, which releases the lease after cancel().
-/// Errc::invalid_argument: the durations are inconsistent.
-Result<std::unique_ptr<Leaser>> make_document_leaser(std::unique_ptr<DocumentStore> store,
-                                                     std::unique_ptr<DocumentStore> parting,
-                                                     DocumentLeaserOptions options);
+/// Calls `connect` twice, because a second client releases the lease after cancel() has ended the first.
+/// Errors: those of `connect`, and Errc::invalid_argument if the durations are inconsistent.
+Result<std::unique_ptr<Leaser>> make_document_leaser(
+    FunctionRef<Result<std::unique_ptr<DocumentStore>>()> connect, DocumentLeaserOptions options);
 
 }  // namespace sluice::cluster

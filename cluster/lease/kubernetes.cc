@@ -241,9 +241,7 @@ Result<std::unique_ptr<Leaser>> make_kubernetes_leaser(KubernetesLeaseOptions op
     TRY_ASSIGN(auto http, net::HttpClient::create(std::move(connection)));
     return std::unique_ptr<DocumentStore>(std::make_unique<KubernetesStore>(options, std::move(http)));
   };
-  TRY_ASSIGN(auto store, connect());
-  TRY_ASSIGN(auto parting, connect());
-  return make_document_leaser(std::move(store), std::move(parting), options);
+  return make_document_leaser(connect, options);
 }
 
 }  // namespace sluice::cluster

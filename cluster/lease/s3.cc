@@ -197,9 +197,7 @@ Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options) {
         std::make_unique<S3Store>(prefix, std::move(client), options.has_conditional_writes),
         options.bucket + "/" + prefix, options.keys);
   };
-  TRY_ASSIGN(auto store, connect());
-  TRY_ASSIGN(auto parting, connect());
-  return make_document_leaser(std::move(store), std::move(parting), timing);
+  return make_document_leaser(connect, timing);
 }
 
 }  // namespace sluice::cluster

@@ -73,8 +73,10 @@ Result<std::unique_ptr<cluster::Leaser>> make_leaser(const Config& node, const S
   options.ttl = std::chrono::milliseconds(node.lease.ttl_ms);
   options.margin = options.ttl / 10;
   options.poll_interval = 200ms;
-  TRY_ASSIGN(auto leaser, cluster::make_document_leaser(std::make_unique<sim::Client>(),
-                                                        std::make_unique<sim::Client>(), options));
+  const auto connect = []() -> std::unique_ptr<cluster::DocumentStore> {
+    return std::make_unique<sim::Client>();
+  };
+  TRY_ASSIGN(auto leaser, cluster::make_document_leaser(connect, options));
   return sim::LeaseStore::instance().broken ? sim::make_broken_leaser(std::move(leaser)) : std::move(leaser);
 }
 

@@ -63,11 +63,11 @@ class DocumentLeaserTest : public ::testing::Test {
     options.ttl = kTtl;
     options.poll_interval = milliseconds(1);  // of real time
     options.clock = result.clock.get();
-    const auto store = [this] {
+    const auto store = [this]() -> std::unique_ptr<DocumentStore> {
       return std::make_unique<MemoryStore>(
           documents_, [this] { return next_fault(); }, [this] { pass(each_answer_); });
     };
-    result.leaser = make_document_leaser(store(), store(), options).value();
+    result.leaser = make_document_leaser(store, options).value();
     result.self = {name, "http://" + name, Epoch(0)};
     return result;
   }
@@ -305,10 +305,10 @@ TEST_F(DocumentLeaserTest, ReadsAndWritesClusterRecord) {
 
 TEST_F(DocumentLeaserTest, RejectsInconsistentDurations) {
   const auto make = [this](DocumentLeaserOptions options) {
-    const auto store = [this] {
+    const auto store = [this]() -> std::unique_ptr<DocumentStore> {
       return std::make_unique<MemoryStore>(documents_, [] { return WriteFault::none; }, [] {});
     };
-    return make_document_leaser(store(), store(), options).has_value();
+    return make_document_leaser(store, options).has_value();
   };
   DocumentLeaserOptions options;
   EXPECT_TRUE(make(options));
