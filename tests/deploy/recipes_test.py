@@ -8,11 +8,10 @@ import os
 import re
 import shlex
 import shutil
-import subprocess
 from pathlib import Path
 
 from lan import NODES, WORKSTATION, LanCase
-from nodes import wait_until
+from nodes import has_exited, wait_until
 from shell import BUILD, PROGRAMS, SCRATCH, TOP, code_blocks, run, start_daemon, succeeds
 
 APP = Path("/opt/my-app")
@@ -98,7 +97,9 @@ class RecipeTests:
             run("ssh root@node1 sluice cluster promote")
             keys = {"before": self.write("node2", "written-before")}
             # Everything in the node's network namespace ends at once, as on a lost machine.
-            subprocess.run(["pkill", "-KILL", "--ns", str(nodes["node1"].pid), "--nslist", "net"], check=True)
+            killed = run(f"pkill -KILL --echo --ns {nodes['node1'].pid} --nslist net")
+            # A request that still reaches the dying node rightly gets a 502, because it may have been executed.
+            wait_until(lambda: all(has_exited(int(pid)) for pid in re.findall(r"pid (\d+)", killed)), 30, "the processes of node1 have ended")
             keys["after"] = self.write("node2", "written-after")
             for when, key in keys.items():
                 self.assertEqual(self.read("node3", key), "written-" + when)
