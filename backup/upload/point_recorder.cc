@@ -36,7 +36,7 @@ void PointRecorder::note_unknown(const std::string& name) {
 
 std::set<std::string> PointRecorder::cut(std::optional<FunctionRef<Cursor()>> read_files) {
   MutexLock lock(mutex_);
-  return make_cut([&](Cut& cut) REQUIRES(mutex_) {
+  return make_cut([&](Cut& cut) NO_THREAD_SAFETY_ANALYSIS {
     cut.manifest_end = read_files ? read_end_ = (*read_files)() : local_.manifest().end();
     if (!read_files && files_ && files_->first == cut.manifest_end) cut.files = files_->second;
   });
@@ -44,7 +44,7 @@ std::set<std::string> PointRecorder::cut(std::optional<FunctionRef<Cursor()>> re
 
 std::set<std::string> PointRecorder::hold_cut() {
   MutexLock lock(mutex_);
-  return make_cut([&](Cut& cut) REQUIRES(mutex_) {
+  return make_cut([&](Cut& cut) NO_THREAD_SAFETY_ANALYSIS {
     HeldFiles held;
     held.all = local_.manifest().read(held.end).value_or(storage::ManifestUpdate());
     cut.manifest_end = held.end;
