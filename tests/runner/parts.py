@@ -64,7 +64,7 @@ PARTS = (
     Part("site", ("docs/", "deploy/site/", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"), (INSTALL_PACKAGES, "deploy/site/build")),
     # The plain I/O path has little code and no threads of its own. The thread sanitizer also skips long single-threaded tests.
     sanitized("asan", "plain[.]All/"),
-    sanitized("tsan", "plain[.]|PastTheLockPage|HotRestartStateTest[.].*(IsAtomic|FreeTheNode)|AtEveryPrefix"),
+    sanitized("tsan", "plain[.]|PastTheLockPage|HotRestartStateTest[.].*(IsAtomic|FreeTheNode)|AtEveryPrefix|BackupYear[.](FourHundredDays|IsStored)"),
     Part("fuzz", (CODE, *SHARED, "tests/fuzz/", "tests/unit/sqlite/"), (INSTALL_PACKAGES, "tests/fuzz/run")),
     Part("debian13", (CODE, "deploy/setup", "deploy/demo", "tests/deploy/minimal_debian"),
          (INSTALL_PACKAGES, "$ROOT tests/deploy/minimal_debian 13 deploy/demo")),
