@@ -127,6 +127,8 @@ class Package(UpdateCase):
         self.publish(2)
         self.sh("apt-get install -y notes")
         self.assert_runs(2)
+        # The package has replaced the file before the start, so the restore point may have either version of it (see the rare cases).
+        self.sh("echo tuned >>/etc/notes.conf")
         self.query("INSERT INTO notes VALUES(2)")
         self.wait_for("sluice status", "notes=1.0 to notes=2.0")
 
@@ -137,7 +139,7 @@ class Package(UpdateCase):
         output = self.sh("sluice undo update --yes")
         self.assertNotIn("no longer offers", output)
         self.assertIn("/etc/notes.conf has changed since then", output)
-        self.assertEqual(self.sh("cat /etc/notes.conf"), "format 2")
+        self.assertEqual(self.sh("cat /etc/notes.conf"), "format 2\ntuned")
         self.sh("systemctl restart notes || true; ! systemctl is-active notes")
         self.sh(output.rpartition("and start it: ")[2].replace("install", "install -y"))
         self.assert_runs(1)
