@@ -394,8 +394,9 @@ class VolumeTable(Table):
                 yield f"the death of {victim} at request {first}", (ADD_ROWS, ADD_FILES), self.faulty_bucket(functools.partial(self.holds, kill), first)
 
     def begin_anew(self, is_disk_small):
+        # A node's connection watcher is spared. Without it, a node that is killed while it uses its own mount never exits.
         for name in self.names:
-            self.sh(f"""docker ps --all --quiet | xargs -r docker rm --force; systemctl stop sluice-volumes & sleep 0.2; pkill -KILL -f '^[^ ]*sluice ' || true; wait
+            self.sh(f"""docker ps --all --quiet | xargs -r docker rm --force; systemctl stop sluice-volumes & sleep 0.2; pkill -KILL -f '^[^ ]*sluice (volumes|mount) ' || true; wait
                         for volume in {self.disk}/*; do while umount -l $volume/mount 2>/dev/null; do :; done; done  # no pattern matches a dead mount
                         while umount -l {self.disk} 2>/dev/null; do :; done
                         chattr -R -f -i {self.disk} || true; rm -rf {self.disk} /etc/sluice/volumes.yml; mkdir {self.disk}""", name)
