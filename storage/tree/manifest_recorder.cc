@@ -459,6 +459,9 @@ Result<ManifestEntry> ManifestRecorder::describe(const std::string& path) const 
     return ManifestEntry{};
   }
   if (entry.type != EntryType::database) store_.files().clear_problem(path);  // it is no regular file
+  if (entry.type == EntryType::absent)  // it may have been the directory of a reported file
+    for (const auto& [reported, problem] : store_.files().problems())
+      if (is_at_or_below(reported, path)) store_.files().clear_problem(reported);
   if (entry.type == EntryType::directory) entry.attributes = read_attributes(store_.locate(path));
   return entry.type == EntryType::database ? describe_ordinary_file(path, std::move(entry)) : entry;
 }

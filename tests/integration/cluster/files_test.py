@@ -315,6 +315,18 @@ class Replication(FilesCase):
         assert_same_tree(primary, replica)
         self.assertEqual(self.problems(primary), {})
 
+    def test_report_of_a_missing_file_ends_with_its_directory(self):
+        primary = self.node("primary")
+        shell(primary, "mkdir renamed removed kept; for d in *; do echo 1 >$d/file; done")
+        primary.stop()
+        with as_root():
+            for name in "renamed", "removed", "kept":
+                os.unlink(os.path.join(primary.data, "fs", name, "file"))
+        primary.start()
+        self.assertEqual(len(self.problems(primary)), 3)
+        shell(primary, "mv renamed other; rmdir removed")
+        self.assertEqual(list(self.problems(primary)), ["kept/file"])
+
 
 class Order(FilesCase):
     def test_late_database_does_not_stay_in_the_empty_file_that_has_replaced_it(self):
