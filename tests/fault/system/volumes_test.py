@@ -44,6 +44,13 @@ class Container:
         if self.thread.is_alive():
             self.thread.join(120)
 
+    def crash(self):
+        """Ends with its machine. If it outlived the mounts, it would write uploads into the bare directory, and rows through its open connection."""
+        self.host.kill_service()
+        self.host.kill_nodes()
+        self.stop()
+        self.host.crash()
+
 
 class Moves(VolumeCase):
     settings = f"lease.ttl: {4 * PATIENCE:.0f}s\n"
@@ -115,13 +122,11 @@ class Moves(VolumeCase):
         self.stop(old)
 
     def restart_machine(self, old):
-        old.host.crash()
-        old.stop()
+        old.crash()
         self.run_on(old.host.start())
 
     def lose_machine(self, old):
-        old.host.crash()
-        old.stop()
+        old.crash()
         self.run_elsewhere(old)
         old.host.start()
 
