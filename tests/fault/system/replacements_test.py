@@ -74,7 +74,12 @@ class Replacements(BucketCase):
         Balancer.target.stop()
         Balancer.target = self.await_lead(self.next_server())
         self.check(acknowledged, "the last recovery")
-        self.assertLessEqual(len(self.keys("prod/.sluice/")), 24 + len(self.keys("prod/.sluice/kept/")))
+        # The backup's own records must not grow with the number of servers. Two lists of restore points each have a recent part,
+        # and the election has a lease, a cluster record and a probe.
+        records = collections.Counter(key.split("/")[2] for key in self.keys("prod/.sluice/"))
+        del records["kept"]
+        for kind, number in records.items():
+            self.assertLessEqual(number, {"recovered": 16, "history": 4, "election": 3}.get(kind, 1), records)
         print(f"{len(acknowledged)} notes,", dict(collections.Counter(event.__name__ for event in events)),
               f"longest pause of a planned deploy, with the application's start: {max(pauses):.2f} s")
 
