@@ -280,8 +280,10 @@ class Oracle:
         if not state["ready"] or state["follower"]["problems"]:
             return [f"the follower reports {state['primary']['last_error']} {state['follower']['problems']}"]
         (followed,) = self.read_trees([follower.mount], USER)
-        fail_if_any("a database of the follower is inconsistent", followed.errors)
-        return differences(tree, followed)
+        # The follower may apply the removal of check_branch()'s database just while the reader lists it. The next look must be clean.
+        vanished = [error for error in followed.errors if ".branch: [Errno 2]" in error]
+        fail_if_any("a database of the follower is inconsistent", [error for error in followed.errors if error not in vanished])
+        return vanished or differences(tree, followed)
 
     def check_branch(self, tree):
         """Every member must have the branch of a database that has been through the round's faults."""
