@@ -62,7 +62,8 @@ class Monitoring(ProxyCase):
         replica.start()
         replica.promote()
         primary, replica = replica, primary
-        self.start_app(primary)
+        for node in nodes:
+            self.start_app(node)
         self.start_prometheus(nodes)
 
         def has_data_under_load(expression):
