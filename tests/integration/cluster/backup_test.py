@@ -200,6 +200,7 @@ class Restore(BackupCase):
                     errors = self.sluice("restore", *flags, "-o", output, self.url(name))[1]
                     self.assertEqual((attributes(output), "chown" in errors), (expected, output == used), (name, flags))
                 add_rows(os.path.join(new, "app.db" if name else "sub/app.db"))
+        node.stop()  # its next heartbeat would be private again
         with as_root():
             subprocess.run(["chmod", "-R", "a+rX", self.directory], check=True, timeout=60)
         output = shared + "/own"
