@@ -7,6 +7,7 @@ import sqlite3
 import threading
 
 from cases import ClusterCase, connect, integrity, settled_position, wait_until
+from nodes import PATIENCE
 
 TABLE = "CREATE TABLE IF NOT EXISTS t(n INTEGER PRIMARY KEY, pad)"
 
@@ -151,7 +152,7 @@ class Quorum(ClusterCase):
         wait_until(lambda: "warning" not in replica.status()["databases"][0], 30, "the warning ends")
 
     def test_acknowledged_commits_survive_loss_of_primary(self):
-        primary, replica = self.gated_pair()
+        primary, replica = self.gated_pair(f"{PATIENCE:.0f}s")
         modes = [("wal", "normal"), ("wal", "full"), ("wal", "off"), ("delete", "full"), ("truncate", "off"), ("persist", "normal")]
         writers = [Writer(primary.path(f"{journal}-{sync}.db"), journal, sync) for journal, sync in modes]
         for writer in writers:
