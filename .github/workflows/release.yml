@@ -23,7 +23,10 @@ jobs:
       RELEASE_TAG: ${{ github.ref_name }}
       RELEASE_REGISTRY: ghcr.io/${{ github.repository_owner }}
     steps:
+      # The linters compare the sources with their history. Without git, the checkout would have none.
+      - run: apt-get update && apt-get install -y --no-install-recommends git ca-certificates && git config --system safe.directory '*'
       - uses: actions/checkout@v4
+        with: {fetch-depth: 0}
       - uses: mamba-org/setup-micromamba@v2
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
       - run: deploy/setup --release

@@ -29,7 +29,10 @@ jobs:
       image: debian:${{ matrix.debian }}
       options: --privileged --init --volume /tmp
     steps:
+      # The linters compare the sources with their history. Without git, the checkout would have none.
+      - run: apt-get update && apt-get install -y --no-install-recommends git ca-certificates && git config --system safe.directory '*'
       - uses: actions/checkout@v4
+        with: {fetch-depth: 0}
       - uses: mamba-org/setup-micromamba@v2
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
       - run: tests/run

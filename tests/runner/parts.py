@@ -60,7 +60,7 @@ PARTS = (
     Part("seeds", (CODE, *SHARED, "tests/fault/", "tests/unit/", "tests/fixed_seeds"), (INSTALL_AND_BUILD, "/usr/bin/python3 -B tests/runner/seeds.py")),
     Part("compat", (CODE, *SHARED, "tests/compat/", "tests/bench/", "tests/integration/cluster/", "deploy/examples/", "deploy/monitoring/",
                     "docs/guides/monitoring.md", "docs/reference/openapi.yaml"), (INSTALL_AND_BUILD,), "build/release", "compat"),
-    Part("lint", (CODE, "tests/lint/tidy"), (INSTALL_PACKAGES, "tests/lint/tidy")),
+    Part("lint", (CODE, ".clang-tidy", "tests/"), (INSTALL_PACKAGES, "tests/lint/tidy --all")),
     Part("site", ("docs/", "deploy/site/", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"), (INSTALL_PACKAGES, "deploy/site/build")),
     # The plain I/O path has little code and no threads of its own. The thread sanitizer also skips long single-threaded tests.
     sanitized("asan", "plain[.]All/"),
