@@ -3,11 +3,11 @@
 #include <fmt/chrono.h>
 #include <fmt/format.h>
 
-#include <boost/algorithm/string/replace.hpp>
 #include <boost/algorithm/string/trim.hpp>
 #include <random>
 
 #include "base/bytes.h"
+#include "net/bucket/blob_name.h"
 #include "net/bucket/services.h"
 #include "net/bucket/signature.h"
 #include "net/bucket/token_source.h"
@@ -68,20 +68,6 @@ Result<AzureCredentials> find_azure_credentials() {
     TRY_ASSIGN(found.tokens, TokenSource::create(entra_credentials()));
   }
   return found;
-}
-
-// Azure turns a backslash into a slash, and drops the dots at the end of a directory's name. A key has no '%'
-// of its own that is followed by these digits.
-std::string blob_name(std::string key) {
-  boost::algorithm::replace_all(key, "\\", "%5C");
-  boost::algorithm::replace_all(key, "./", "%2E/");
-  return key;
-}
-
-std::string key_of_blob(std::string name) {
-  boost::algorithm::replace_all(name, "%5C", "\\");
-  boost::algorithm::replace_all(name, "%2E/", "./");
-  return name;
 }
 
 HttpFields azure_headers(const BucketRequest& request) {

@@ -3,6 +3,7 @@
 
 #include "backup/archive/database_point.h"
 #include "backup/store/location.h"
+#include "backup/store/name_limits.h"
 #include "base/timestamp.h"
 #include "storage/ltx/decoder.h"
 #include "storage/ltx/encoder.h"
@@ -109,6 +110,32 @@ TEST(Location, MistakesGetARemedy) {
   EXPECT_THAT(Location::parse("s3://key:secret@b/p").error().message, ::testing::Not(HasSubstr("secret")));
   for (const char* url : {"s3://", "s3://b/../p", "file:///", "s3://b?force-path-style=1"})
     EXPECT_TRUE(Location::parse(url).has_error()) << url;
+}
+
+TEST(Location, StoreCarriesOnlyNamesWhoseKeysFit) {
+  const auto verdict = [](const char* url, const std::string& name) {
+    const Result<void> fits = check_fits(Location::parse(url).value(), name);
+    return fits.has_value() ? "fits" : errc_name(fits.error().code);
+  };
+  const auto path_of = [](std::size_t bytes, char filler) {
+    std::string path(bytes, filler);
+    for (std::size_t at = 50; at + 1 < bytes; at += 50) path[at] = '/';
+    return path;
+  };
+  for (const char* url : {"s3://b/prod", "gs://b/prod", "abs://a@b/prod"}) {
+    EXPECT_EQ(verdict(url, path_of(975, 'a')), "fits") << url;
+    EXPECT_EQ(verdict(url, path_of(976, 'a')), "too_large") << url;
+    EXPECT_EQ(verdict(url, path_of(400, '%')), "too_large") << url;
+  }
+  EXPECT_EQ(verdict("file:///b", path_of(1024, '%')), "fits");
+  EXPECT_EQ(verdict("file:///b", std::string(85, '\xff')), "fits");
+  EXPECT_EQ(verdict("file:///b", std::string(86, '\xff')), "too_large");
+  EXPECT_EQ(verdict("s3://b", "a\xef\xbf\xbf"), "fits");
+  EXPECT_EQ(verdict("abs://a@b", "a\xef\xbf\xbf"), "invalid_argument");
+  EXPECT_EQ(verdict("abs://a@b", "a\xc2\x81\xee\x80\x80\\."), "fits");
+  EXPECT_EQ(verdict("abs://a@b", std::string(86, '\\')), "too_large");
+  EXPECT_EQ(verdict("s3://b", ".. /a"), "invalid_argument");
+  EXPECT_EQ(verdict("gs://b", ".well-known/acme-challenge/a"), "invalid_argument");
 }
 
 TEST(Location, KeysAreValidAndDistinct) {
