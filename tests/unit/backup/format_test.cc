@@ -124,18 +124,18 @@ TEST(Location, StoreCarriesOnlyNamesWhoseKeysFit) {
   };
   for (const char* url : {"s3://b/prod", "gs://b/prod", "abs://a@b/prod"}) {
     EXPECT_EQ(verdict(url, path_of(975, 'a')), "fits") << url;
-    EXPECT_EQ(verdict(url, path_of(976, 'a')), "too_large") << url;
-    EXPECT_EQ(verdict(url, path_of(400, '%')), "too_large") << url;
+    EXPECT_EQ(verdict(url, path_of(976, 'a')), "too large") << url;
+    EXPECT_EQ(verdict(url, path_of(400, '%')), "too large") << url;
   }
   EXPECT_EQ(verdict("file:///b", path_of(1024, '%')), "fits");
   EXPECT_EQ(verdict("file:///b", std::string(85, '\xff')), "fits");
-  EXPECT_EQ(verdict("file:///b", std::string(86, '\xff')), "too_large");
+  EXPECT_EQ(verdict("file:///b", std::string(86, '\xff')), "too large");
   EXPECT_EQ(verdict("s3://b", "a\xef\xbf\xbf"), "fits");
-  EXPECT_EQ(verdict("abs://a@b", "a\xef\xbf\xbf"), "invalid_argument");
+  EXPECT_EQ(verdict("abs://a@b", "a\xef\xbf\xbf"), "invalid argument");
   EXPECT_EQ(verdict("abs://a@b", "a\xc2\x81\xee\x80\x80\\."), "fits");
-  EXPECT_EQ(verdict("abs://a@b", std::string(86, '\\')), "too_large");
-  EXPECT_EQ(verdict("s3://b", ".. /a"), "invalid_argument");
-  EXPECT_EQ(verdict("gs://b", ".well-known/acme-challenge/a"), "invalid_argument");
+  EXPECT_EQ(verdict("abs://a@b", std::string(86, '\\')), "too large");
+  EXPECT_EQ(verdict("s3://b", ".. /a"), "invalid argument");
+  EXPECT_EQ(verdict("gs://b", ".well-known/acme-challenge/a"), "invalid argument");
 }
 
 TEST(Location, KeysAreValidAndDistinct) {
