@@ -9,6 +9,7 @@
 #include "backup/restore/moment.h"
 #include "backup/restore/partial_file.h"
 #include "backup/restore/tree_download.h"
+#include "base/command_text.h"
 #include "base/log.h"
 #include "base/parallel.h"
 #include "net/url/url.h"
@@ -45,8 +46,8 @@ Result<void> warn_of_unfinished_upload(ObjectStore& store) {
   if (history->has_unfinished_upload && !history->points.empty())
     LOG_WARN(
         "a large upload to {} had not finished, so the databases and the files may not be from one moment; "
-        "`sluice undo {}` returns to the last complete state",
-        store.url(), format_utc(history->points.back().time_ms));
+        "{} returns to the last complete state",
+        store.url(), cited_command("sluice undo {}", format_utc(history->points.back().time_ms)));
   return {};
 }
 

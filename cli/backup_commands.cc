@@ -11,6 +11,7 @@
 #include "backup/maintenance/verification.h"
 #include "backup/restore/checked_copy.h"
 #include "backup/store/keys.h"
+#include "base/command_text.h"
 #include "base/parallel.h"
 #include "base/timestamp.h"
 #include "cli/client_support.h"
@@ -287,7 +288,8 @@ Result<void> add_point(BackupArguments a) {
   TRY_ASSIGN(const ApiClient primary, host::primary_client(a));
   TRY_ASSIGN(const auto outcomes, host::post_backup_action(primary, "add-point", "", false, a.point));
   TRY(host::check_outcomes(outcomes));
-  print_line(fmt::format("added the point {0}; `{1}{0}` returns to it", a.point, host::undo_command(a)));
+  print_line(fmt::format("added the point {}; {} returns to it", a.point,
+                         cited_command("{} {}", host::undo_command(a), a.point)));
   return {};
 }
 

@@ -2,6 +2,7 @@
 #include <CLI/CLI.hpp>
 #include <filesystem>
 
+#include "base/command_text.h"
 #include "base/os.h"
 #include "cli/certificate_files.h"
 #include "cli/client_support.h"
@@ -51,7 +52,8 @@ Result<void> create_certificate(CertArguments a) {
   TRY(write_key_pair(base, issued));
   print_line(
       fmt::format("created a certificate with the role {0}, for {1} days; use it with", a.role, a.days));
-  print_line(fmt::format("  --tls-ca {0}/ca.pem --tls-cert {1}.pem --tls-key {1}.key", a.directory, base));
+  print_line("  " + shell_command("--tls-ca {} --tls-cert {} --tls-key {}", a.directory + "/ca.pem",
+                                  base + ".pem", base + ".key"));
   return {};
 }
 

@@ -8,6 +8,7 @@
 #include <iostream>
 #include <set>
 
+#include "base/command_text.h"
 #include "base/os.h"
 #include "cli/certificate_files.h"
 #include "cli/client_support.h"
@@ -191,16 +192,17 @@ void ask_for_health_path(InitArguments& a) {
 }
 
 void print_next_steps(const InitArguments& a, const NodeFiles& first) {
-  print_line(fmt::format("Copy the files of each node to its {}, and run `sluice {}` there.",
+  print_line(fmt::format("Copy the files of each node to its {}, and run {} there.",
                          a.instance().config_dir(),
-                         a.name.empty() ? "doctor && systemctl enable --now sluice" : "protect " + a.name));
+                         a.name.empty() ? "`sluice doctor && systemctl enable --now sluice`"
+                                        : cited_command("sluice protect {}", a.name)));
   print_line("Keep " + a.output + " in a safe place, apart from the nodes and the bucket:");
   print_line("no backup can be restored without backup.key, and no node can be added without ca.key.");
   print_line("A node that is running uses new settings only after a restart.");
   if (first.kind == host::NodeKind::single) return;
   if (a.health_check.empty() && !a.proxy_target.empty())
-    print_error(fmt::format("warning: {} Add the path with `sluice cluster init {} --health-check PATH`.",
-                            kWithoutHealthCheck, a.output));
+    print_error(fmt::format("warning: {} Add the path with {}.", kWithoutHealthCheck,
+                            cited_command("sluice cluster init {} --health-check PATH", a.output)));
   if (a.run_on == "primary") {
     print_line("Only the primary runs the application. If it keeps no state in memory and has no timers,");
     print_line("as a typical Rails or Django application, --run-on all runs it on every node.");
@@ -305,7 +307,8 @@ Result<void> init_cluster(InitArguments a) {
   print_next_steps(a, nodes.front());
   Config first;
   load_yaml(nodes.front().config, first);
-  print_line(host::describe_alerts(first.alerts, "sluice cluster init " + a.output));
+  print_line(host::describe_alerts(first.alerts,
+                                   cited_command("sluice cluster init {} --heartbeat-url URL", a.output)));
   return {};
 }
 

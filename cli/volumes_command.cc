@@ -36,10 +36,9 @@ std::string host_config_text(const VolumeArguments& a, const std::string& key_fi
                              const std::string& credentials_file) {
   std::string text =
       "# The settings of all volumes on this machine. An edit applies to each volume at its next mount.\n";
-  text += fmt::format("backup:\n  url: \"{}\"\n  key-file: {}\n", a.backup, key_file);
-  if (!credentials_file.empty()) text += "  credentials-file: " + credentials_file + "\n";
-  text += host::retention_lines(a.retention) + host::alert_lines(a.alerts);
-  if (!a.sync.empty()) text += "sync: " + a.sync + "\n";
+  text += "backup:\n" + host::yaml_line("  url", a.backup) + host::yaml_line("  key-file", key_file) +
+          host::yaml_line("  credentials-file", credentials_file);
+  text += host::retention_lines(a.retention) + host::alert_lines(a.alerts) + host::yaml_line("sync", a.sync);
   if (a.has_failover)
     text +=
         "lease:\n  ttl: 30s  # without this, a volume stays on its machine until `sluice volumes "
@@ -181,7 +180,7 @@ Result<void> install_volumes(VolumeArguments a) {
         "The volumes are being uploaded to the new bucket. Their history stays in the former one. Keep that "
         "until `sluice restore` can read each volume from the new one.");
   print_line("Copy " + installed_key + " to a safe place: no other machine can read the backups without it.");
-  print_line(host::describe_alerts(alerts, "sluice volumes install ..."));
+  print_line(host::describe_alerts(alerts, "`sluice volumes install ... --heartbeat-url URL`"));
   return {};
 }
 

@@ -2,6 +2,8 @@
 
 #include <grp.h>
 #include <pwd.h>
+#include <sys/mman.h>
+#include <unistd.h>
 
 #include <boost/algorithm/string.hpp>
 #include <cctype>
@@ -20,12 +22,17 @@ namespace {
 /// The fields of an entry in the database "passwd" or "group", at least four, or none. The package's C
 /// library cannot load the NSS modules of a newer distribution, such as SSSD's, but the system's getent can.
 std::vector<std::string> ask_getent(const std::string& database, const std::string& key) {
-  SpawnOptions options;
-  options.argv = {"sh", "-c", R"(exec getent -- "$0" "$1" >&2)", database, key};
-  const auto outcome = run_process(std::move(options), std::chrono::seconds(30));
+  const UniqueFd output(::memfd_create("getent", MFD_CLOEXEC));
+  if (!output) return {};
+  const auto outcome =
+      run_process({.argv = {"getent", "--", database, key}, .descriptors = {{1, output.get()}}},
+                  std::chrono::seconds(30));
   if (outcome.has_error() || outcome->exit_code != 0) return {};
+  std::string entry(4096, '\0');  // only a group's list of members can be longer
+  entry.resize(
+      static_cast<std::size_t>(std::max<ssize_t>(::pread(output.get(), entry.data(), entry.size(), 0), 0)));
   std::vector<std::string> fields;
-  boost::split(fields, outcome->message, boost::is_any_of(":"));
+  boost::split(fields, entry, boost::is_any_of(":"));
   if (fields.size() < 4) fields.clear();
   return fields;
 }

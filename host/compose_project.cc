@@ -142,8 +142,14 @@ Result<std::string> keep_image(const std::string& component, const backup::Compo
   return tag;
 }
 
-std::string compose_program() {
-  return run_tool({"docker", "compose", "version"}) ? "docker compose" : "docker-compose";
+std::vector<std::string> compose_program() {
+  if (run_tool({"docker", "compose", "version"})) return {"docker", "compose"};
+  return {"docker-compose"};
+}
+
+std::vector<std::string> in_directory(const std::string& directory, std::vector<std::string> argv) {
+  argv.insert(argv.begin(), {"env", "--chdir=" + directory, "PWD=" + directory});  // Compose files use ${PWD}
+  return argv;
 }
 
 }  // namespace sluice::host

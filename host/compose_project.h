@@ -44,6 +44,8 @@ enum class ImageAge { present, former };
 Result<std::string> keep_image(const std::string& component, const backup::Component& image, ImageAge age);
 
 /// "docker compose" or "docker-compose", whichever this machine has.
-std::string compose_program();
+std::vector<std::string> compose_program();
+/// A command that runs `argv` in `directory`.
+std::vector<std::string> in_directory(const std::string& directory, std::vector<std::string> argv);
 
 }  // namespace sluice::host

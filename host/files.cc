@@ -10,7 +10,9 @@
 #include <csignal>
 #include <iostream>
 
+#include "base/command_text.h"
 #include "base/os.h"
+#include "base/utf8.h"
 #include "process/exit_code.h"
 
 namespace sluice::host {
@@ -75,11 +77,16 @@ std::optional<bool> ask_user(const std::string& question) {
   return is_yes;
 }
 
-std::string shell_word(const std::string& text) {
-  const auto is_plain = [](char c) {
-    return std::isalnum(c) != 0 || std::string_view("/._-").find(c) != std::string_view::npos;
-  };
-  return std::ranges::all_of(text, is_plain) ? text : "'" + boost::replace_all_copy(text, "'", "'\\''") + "'";
+// systemd unescapes each kind of setting in another way, so these characters are refused and not escaped.
+Result<void> check_path_fits_unit(const std::string& path) {
+  const std::string line = boost::replace_all_copy(path, "\t", " ");
+  if (path.starts_with('/') && printable(line) == line && !line.ends_with(' ') &&
+      path.find_first_of("\"\\%$") == std::string::npos)
+    return {};
+  return make_error(Errc::invalid_argument,
+                    shell_word(path) +
+                        " cannot be used in a systemd unit; choose an absolute path in UTF-8 without "
+                        "double quotes, backslashes, %, $, control characters and a space at its end");
 }
 
 }  // namespace sluice::host

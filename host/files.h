@@ -28,7 +28,7 @@ Result<std::string> read_text_file(const std::string& path);
 
 /// Returns true if the user answers `question` with yes; nullopt without a terminal.
 std::optional<bool> ask_user(const std::string& question);
-/// `text` as one word of a shell command.
-std::string shell_word(const std::string& text);
+/// Errc::invalid_argument unless a unit file can have `path` as it is, alone or in double quotes.
+Result<void> check_path_fits_unit(const std::string& path);
 
 }  // namespace sluice::host

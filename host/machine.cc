@@ -2,6 +2,7 @@
 
 #include "backup/archive/archive.h"
 #include "backup/archive/tree.h"
+#include "base/command_text.h"
 #include "base/mounts.h"
 #include "config/environment_file.h"
 #include "net/json_text.h"
@@ -24,8 +25,8 @@ Result<void> LocalMachine::announce(Step step, const Config& config) {
   if (step == Step::stop_services && !config.services.empty())
     print_line(fmt::format("stopping {}", fmt::join(config.services, " and ")));
   if (step == Step::start_node)
-    print_line(fmt::format("mounting {}; if that takes long, `sluice status {}` says why", config.mountpoint,
-                           config.name));
+    print_line(fmt::format("mounting {}; if that takes long, {} says why", config.mountpoint,
+                           cited_command("sluice status {}", config.name)));
   if (step == Step::verify_backup)
     print_line("uploading and verifying the backup; this goes on if you interrupt the command");
   return {};

@@ -3,6 +3,7 @@
 #include <future>
 
 #include "api/missing_changes.h"
+#include "base/command_text.h"
 #include "base/os.h"
 #include "host/instance.h"
 #include "host/volume_uses.h"
@@ -16,9 +17,9 @@ constexpr int kAnswerLimitMs = 20'000;
 std::string remedy_for_silence(const LocalNode& node) {
   if (node.name.empty()) return "start it, or read its log";
   if (node.is_volume) return "`journalctl -u sluice-volumes` has its log";
-  return fmt::format(
-      "`sluice protect {}` starts it, also after an interruption; `journalctl -u {}` has its log", node.name,
-      Instance{node.name}.unit());
+  return fmt::format("{} starts it, also after an interruption; {} has its log",
+                     cited_command("sluice protect {}", node.name),
+                     cited_command("journalctl -u {}", Instance{node.name}.unit()));
 }
 
 /// What a volume's node cannot report, because it is not running or does not see the containers.

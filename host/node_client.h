@@ -27,9 +27,10 @@ Result<boost::json::object> get_status(const ApiClient& client);
 /// Requests /v1/cluster.
 Result<ClusterStatus> get_cluster_status(const ApiClient& client);
 
-/// "sluice undo ", with the user's --instance.
-inline std::string undo_command(const NodeArguments& a) {
-  return a.instance.empty() ? "sluice undo " : "sluice undo --instance " + a.instance + " ";
+/// The words of `sluice undo`, with the user's --instance.
+inline std::vector<std::string> undo_command(const NodeArguments& a) {
+  if (a.instance.empty()) return {"sluice", "undo"};
+  return {"sluice", "undo", "--instance", a.instance};
 }
 
 /// A client of the primary of the cluster that the node in `arguments` belongs to.

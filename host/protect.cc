@@ -7,6 +7,7 @@
 #include <filesystem>
 
 #include "api/alerter.h"
+#include "base/command_text.h"
 #include "config/environment_file.h"
 #include "config/mount_arguments.h"
 #include "host/config_merge.h"
@@ -207,9 +208,8 @@ Result<void> check_agrees(const ProtectArguments& a, const Config& config) {
   if (const auto mistake = parse_patterns(fmt::format("{}", fmt::join(a.local, ",")), local))
     return refusal("--local: " + *mistake);
   if (a.directory != config.mountpoint)
-    return refusal(
-        fmt::format("the instance {0} protects {1}; choose another --name, or run `sluice unprotect {0}`",
-                    a.name, config.mountpoint));
+    return refusal(fmt::format("the instance {} protects {}; choose another --name, or run {}", a.name,
+                               config.mountpoint, cited_command("sluice unprotect {}", a.name)));
   const std::string text = value_or(read_text_file(a.instance().config_file()), retention_lines(a.retention),
                                     "a new instance gets these lines");
   const bool has_retention = std::ranges::all_of(a.retention, [&text](const auto& one) {
@@ -220,9 +220,9 @@ Result<void> check_agrees(const ProtectArguments& a, const Config& config) {
       has_retention && has_compose && has(config.local.patterns, local.patterns) &&
       config.health_check.ends_with(a.health_check) && (a.application.empty() || config.services.empty()))
     return {};
-  return refusal(fmt::format(
-      "{} has other settings; edit that file and run `sluice protect {}`, or `sluice unprotect {}` first",
-      a.instance().config_file(), a.name, a.name));
+  return refusal(fmt::format("{} has other settings; edit that file and run {}, or {} first",
+                             a.instance().config_file(), cited_command("sluice protect {}", a.name),
+                             cited_command("sluice unprotect {}", a.name)));
 }
 
 // ---- Observing ----
@@ -241,10 +241,10 @@ Result<ProtectFacts> observe_instance(Machine& machine, const Instance& instance
                                                      : Stage::moving;
   // Without this check, a disk that is not mounted would pass for an empty directory.
   if (facts.stage == Stage::installed && !path_exists(directory.storage() + "/fs"))
-    return refusal(
-        fmt::format("the files of {} are missing; mount their disk. If it is lost, remove {}, and run "
-                    "`sluice protect {}` to restore the backup",
-                    config.mountpoint, instance.node_drop_in(), instance.name));
+    return refusal(fmt::format(
+        "the files of {} are missing; mount their disk. If it is lost, remove {}, and run "
+        "{} to restore the backup",
+        config.mountpoint, instance.node_drop_in(), cited_command("sluice protect {}", instance.name)));
   facts.is_configured = path_exists(instance.config_file());
   facts.is_member = config.lease.elects();
   facts.is_alone = !config.lease.elects() && !config.is_replica();
@@ -356,8 +356,8 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
     print_line("the data will come from the latest state in " + facts.backup_url);
   TRY(ProtectSteps(machine, a, config, place_aside).run(plan));
   if (!facts.is_alone && !a.is_dry_run)
-    print_line(fmt::format("This node has started. Once all have, `sluice status {}` shows the primary.",
-                           instance.name));
+    print_line(fmt::format("This node has started. Once all have, {} shows the primary.",
+                           cited_command("sluice status {}", instance.name)));
   if (config.is_replica()) return {};
   if (a.settings.empty() && config.settings.empty() && facts.has_services) {
     const Unit service =
@@ -365,10 +365,12 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
     if (const auto found = suggest_settings(service, a.compose, config.mountpoint); !found.empty())
       print_line(
           fmt::format("The backup lacks the application's settings, which may have keys to its data. To add "
-                      "them, repeat this command with --settings {}",
-                      fmt::join(found, " --settings ")));
+                      "them, repeat this command with {}",
+                      repeated_option("--settings", found)));
   }
-  if (!a.is_dry_run) print_line(describe_alerts(config.alerts, "sluice protect " + instance.name));
+  if (!a.is_dry_run)
+    print_line(describe_alerts(config.alerts,
+                               cited_command("sluice protect {} --heartbeat-url URL", instance.name)));
   return {};
 }
 

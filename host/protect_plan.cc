@@ -1,5 +1,7 @@
 #include "host/protect_plan.h"
 
+#include "base/command_text.h"
+
 namespace sluice::host {
 namespace {
 
@@ -23,8 +25,8 @@ Result<void> check_survey(const ProtectFacts& facts) {
   if (!survey.with_acl.empty())
     return refused(fmt::format(
         "Sluice has no access control lists (ACLs), so the access to these files would change: {}. Give "
-        "their users access with `chown` and `chmod` instead, and run `setfacl -R -b {}`",
-        name_some(survey.with_acl), facts.directory));
+        "their users access with `chown` and `chmod` instead, and run {}",
+        name_some(survey.with_acl), cited_command("setfacl -R -b {}", facts.directory)));
   if (!survey.linked_databases.empty())
     return refused(
         fmt::format("SQLite cannot open a database in the mount that has another hard link: {}. `find / "
@@ -99,9 +101,9 @@ Result<void> check_new_members(const ProtectFacts& facts) {
       ". Until then this server runs on alone, but do not restart it: it would wait for the cluster";
   for (const auto& [url, user] : facts.new_members) {
     if (user.has_error())
-      return refused(
-          fmt::format("{} does not answer: {}. Run `sluice protect {}` there first, and then here again{}",
-                      url, user.error().message, facts.name, meanwhile));
+      return refused(fmt::format("{} does not answer: {}. Run {} there first, and then here again{}", url,
+                                 user.error().message, cited_command("sluice protect {}", facts.name),
+                                 meanwhile));
     if (*user != facts.service_user)
       return refused(
           fmt::format("the service's user and group are '{}' here, but '{}' on {}. Change their numbers "

@@ -8,10 +8,12 @@
 
 #include "backup/recovery.h"
 #include "backup/store/keys.h"
+#include "base/command_text.h"
 #include "config/environment_file.h"
 #include "host/cluster_table.h"
 #include "host/compose_project.h"
 #include "host/files.h"
+#include "host/node_client.h"
 #include "host/settings.h"
 #include "host/versions.h"
 #include "process/exit_code.h"
@@ -22,6 +24,11 @@ namespace {
 
 std::string own_program() {
   return value_or(canonical_path("/proc/self/exe"), "sluice", "systemd then searches its path");
+}
+
+/// `path` must have passed check_path_fits_unit().
+std::string unit_word(const std::string& path) {
+  return '"' + path + '"';
 }
 
 Result<void> write_unit_file(const std::string& path, const std::string& text) {
@@ -73,13 +80,15 @@ std::string aside_record(const Instance& instance) {
 // container, perhaps while its files are being moved or restored. So a stop changes that to `unless-stopped`.
 Result<std::string> compose_unit(const std::string& path) {
   TRY_ASSIGN(const std::string project, canonical_path(path));
-  if (project.find_first_of("\"'\\%$\n") != std::string::npos)
-    return make_error(Errc::invalid_argument, "--compose needs a path without quotes, backslashes, % and $");
+  TRY(check_path_fits_unit(project));
   const bool is_file = !std::filesystem::is_directory(project);
-  const std::string compose =
-      "/usr/bin/env " + compose_program() + (is_file ? " --file \"" + project + "\"" : "");
   const std::string directory = is_file ? parent_directory(project) : project;
-  TRY(run_tool({"sh", "-c", "cd \"$0\" && " + compose + " config --quiet", directory}));
+  std::vector<std::string> check = compose_program();
+  const std::string compose =
+      fmt::format("/usr/bin/env {}{}", fmt::join(check, " "), is_file ? " --file " + unit_word(project) : "");
+  if (is_file) check.insert(check.end(), {"--file", project});
+  check.insert(check.end(), {"config", "--quiet"});
+  TRY(run_tool(in_directory(directory, check)));
   return fmt::format(R"([Unit]
 Description=The Compose project in {0}
 Wants=docker.service
@@ -91,7 +100,7 @@ WorkingDirectory={0}
 ExecStartPre={1} stop
 ExecStart={1} up --detach
 ExecStop={1} stop
-ExecStop=-/bin/sh -c 'for id in $$({1} ps --all --quiet); do docker inspect --format {{{{.HostConfig.RestartPolicy.Name}}}} $$id | grep -vqx always || docker update --restart unless-stopped $$id; done'
+ExecStop=-/bin/sh -c 'for id in $$("$$@" ps --all --quiet); do docker inspect --format {{{{.HostConfig.RestartPolicy.Name}}}} $$id | grep -vqx always || docker update --restart unless-stopped $$id; done' sh {1}
 )",
                      directory, compose);
 }
@@ -121,10 +130,9 @@ Result<void> ProtectSteps::run(const ProtectPlan& plan) {
       print_error("returning to the former state");
       for (const Step back : plan.rollback)
         if (const Result<void> undone = run(back); undone.has_error())
-          return with_context(
-              fmt::format("the application may be down; repeat the command, or run `sluice unprotect {}`",
-                          instance_.name),
-              undone.error());
+          return with_context(fmt::format("the application may be down; repeat the command, or run {}",
+                                          cited_command("sluice unprotect {}", instance_.name)),
+                              undone.error());
       return make_error(done.error().code,
                         fmt::format("could not {}; {} is as it was", to_string(step), config_.mountpoint));
     }
@@ -277,16 +285,17 @@ Result<void> ProtectSteps::move_files() {
 
 Result<void> ProtectSteps::start_node() {
   const std::string covered_data_dir = directory().covered_data_dir();
+  for (const std::string& path : {config_.mountpoint, config_.data_dir}) TRY(check_path_fits_unit(path));
   std::string drop_in =
-      fmt::format("# Written by `sluice protect`.\n[Unit]\nRequiresMountsFor=\"{}\" \"{}\"\n[Service]\n",
-                  config_.mountpoint, config_.data_dir);
+      fmt::format("# Written by `sluice protect`.\n[Unit]\nRequiresMountsFor={} {}\n[Service]\n",
+                  unit_word(config_.mountpoint), unit_word(config_.data_dir));
   if (!covered_data_dir.empty())
-    drop_in += fmt::format(
-        "ExecStartPre=/bin/sh -c 'mountpoint -q \"$$1\" || mount --bind \"$$0\" \"$$1\"' \"{}\" \"{}\"\n",
-        covered_data_dir, config_.data_dir);
+    drop_in +=
+        fmt::format("ExecStartPre=/bin/sh -c 'mountpoint -q \"$$1\" || mount --bind \"$$0\" \"$$1\"' {} {}\n",
+                    unit_word(covered_data_dir), unit_word(config_.data_dir));
   if (!config_.services.empty())
-    drop_in += fmt::format("ExecStopPost={} {} --kill \"{}\" {}\n", own_program(), kServiceCommand,
-                           config_.mountpoint, fmt::join(config_.services, " "));
+    drop_in += fmt::format("ExecStopPost={} {} --kill {} {}\n", own_program(), kServiceCommand,
+                           unit_word(config_.mountpoint), fmt::join(config_.services, " "));
   TRY(write_unit_file(instance_.node_drop_in(), drop_in));
   TRY(systemd_.set_enabled({instance_.unit()}, true));
   if (systemd_.run(Systemd::Job::restart, {instance_.unit()})) return {};
@@ -315,14 +324,14 @@ Result<void> ProtectSteps::verify_backup() {
                                                 : " is mounted, but the backup has no database and no file. "
                                                   "Check that the application keeps its data there."));
   TRY_ASSIGN(const ClusterStatus status, node->cluster());
-  const std::string selector =
-      installed_instances(instance_.root).size() > 1 ? "--instance " + instance_.name + " " : "";
+  const std::vector<std::string> undo =
+      undo_command({"", installed_instances(instance_.root).size() > 1 ? instance_.name : "", {}});
   print_line("  It has:               " + data_summary(status));
-  print_line("  To check on it:       sluice status " + instance_.name);
-  print_line("  To undo a mistake:    sluice undo " + selector +
-             "TIME, such as 10 minutes ago, for any time from now on");
+  print_line("  To check on it:       " + shell_command("sluice status {}", instance_.name));
+  print_line("  To undo a mistake:    " + shell_command("{} TIME", undo) +
+             ", such as 10 minutes ago, for any time from now on");
   if (a_.compose.empty() && !config_.services.empty())
-    print_line("  To undo an update:    sluice undo " + selector + "update");
+    print_line("  To undo an update:    " + shell_command("{} update", undo));
   print_line(
       "  On a new machine:     install the application, and repeat this command with --backup-key-file KEY");
   return {};

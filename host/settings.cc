@@ -2,6 +2,7 @@
 
 #include <filesystem>
 
+#include "base/command_text.h"
 #include "base/os.h"
 #include "base/utf8.h"
 #include "host/files.h"
@@ -50,9 +51,10 @@ Result<backup::Settings> choose_settings(backup::Settings stored, const std::vec
   // A machine that was hacked may have written the backup, so the operator decides where files may go.
   for (const std::string& root : stored.roots)
     if (!is_below_any(root, named))
-      return make_error(Errc::invalid_argument,
-                        fmt::format("the backup has the application's settings too; add --settings {}",
-                                    printable(fmt::format("{}", fmt::join(stored.roots, " --settings ")))));
+      return make_error(
+          Errc::invalid_argument,
+          fmt::format("the backup has the application's settings too; add {}",
+                      repeated_option("--settings", {stored.roots.begin(), stored.roots.end()})));
   backup::Settings chosen;
   std::vector<std::string> existing;
   for (const std::string& path : differing_settings(stored)) {

@@ -11,6 +11,7 @@
 #include <boost/describe.hpp>
 #include <filesystem>
 
+#include "base/command_text.h"
 #include "base/os.h"
 #include "config/environment_file.h"
 #include "config/mount_arguments.h"
@@ -36,11 +37,6 @@ constexpr const char* kSyncOfTwoHosts = "  ttl: 10s\nsync: backup";
 /// A JSON string is a YAML scalar. The escape keeps the node from expanding `$NAME`.
 std::string yaml_scalar(const std::string& text) {
   return boost::replace_all_copy(boost::json::serialize(boost::json::string(text)), "$", "\\x24");
-}
-
-/// Empty if `value` is.
-std::string yaml_line(const char* key, const std::string& value) {
-  return value.empty() ? "" : fmt::format("{}: {}\n", key, yaml_scalar(value));
 }
 
 /// The command that starts the application as its owner, with only that user's login variables and --env.
@@ -112,7 +108,7 @@ Result<void> SetupArguments::complete_environment() {
     const char* const value = std::getenv(variable.c_str());
     if (value == nullptr)
       return make_error(Errc::invalid_argument,
-                        "--env " + variable + " is not set; export it, or write NAME=VALUE");
+                        shell_command("--env {}", variable) + " is not set; export it, or write NAME=VALUE");
     setting += std::string("=") + value;
   }
   if (environment_file.empty()) return {};
@@ -138,6 +134,10 @@ void SetupArguments::fill_from(const SetupArguments& earlier) {
   if (has_services && !has_command) application = environment = {};
 }
 
+std::string yaml_line(const char* key, const std::string& value) {
+  return value.empty() ? "" : fmt::format("{}: {}\n", key, yaml_scalar(value));
+}
+
 std::string retention_lines(const RetentionArguments& arguments) {
   std::string lines;
   for (const auto& [key, value] : arguments) lines += yaml_line(("  " + key).c_str(), value);
@@ -158,7 +158,7 @@ std::string describe_alerts(const AlertConfig& alerts, const std::string& comman
   if (!alerts.heartbeat_url.empty())
     return "Sluice requests the heartbeat URL while all is well, and reports problems to it.";
   return fmt::format(
-      "Nobody will be told if {}. To change that, run `{} --heartbeat-url URL`, with a URL from Healthchecks "
+      "Nobody will be told if {}. To change that, run {}, with a URL from Healthchecks "
       "or Uptime Kuma.",
       alerts.command.empty() ? "the backup fails" : "this machine dies", command);
 }
@@ -218,9 +218,7 @@ Result<void> check_node_config(SetupArguments a, const std::string& host, NodeKi
     return mistake("--owner must be the application's user, such as www-data or 1000:1000");
   if (!a.proxy_target.empty() && net::parse_host_port(a.proxy_target).has_error())
     return mistake("--proxy-target must be HOST:PORT, such as 127.0.0.1:8000");
-  if (!a.directory.empty() &&
-      (!a.directory.starts_with('/') || a.directory.find_first_of("\"\\%$\n") != std::string::npos))
-    return mistake("the directory needs an absolute path without quotes, backslashes, % and $");
+  if (!a.directory.empty()) TRY(check_path_fits_unit(a.directory));
   a.owner = "0:0";
   MountArguments mount;
   mount.config_file = "sluice.yml";

@@ -23,8 +23,10 @@ using AlertArguments = std::map<std::string, std::string>;
 std::string alert_lines(const AlertArguments& arguments);
 /// The line of the key `settings`.
 std::string settings_line(const std::vector<std::string>& paths);
-/// The last sentence of a command that sets Sluice up. `command` would take those flags.
+/// The last sentence of a command that sets Sluice up. `command` is cited, and adds a heartbeat URL.
 std::string describe_alerts(const AlertConfig& alerts, const std::string& command);
+/// The line of sluice.yml that gives `key` exactly this value. Empty if `value` is.
+std::string yaml_line(const char* key, const std::string& value);
 /// Refuses a heartbeat URL that a configuration on this machine other than `own_file` has, because the
 /// healthy one would hide the other. `root` is Instance::root.
 Result<void> check_heartbeat_is_unshared(const std::string& url, const std::string& own_file,

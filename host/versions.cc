@@ -2,6 +2,7 @@
 
 #include <sys/stat.h>
 
+#include "base/command_text.h"
 #include "base/os.h"
 #include "host/files.h"
 #include "host/node_client.h"
@@ -104,12 +105,13 @@ std::string install_command(const backup::Component& version, const std::vector<
       version.id, [](char c) { return std::isalnum(c) != 0 || std::strchr("=.+-_:~^", c) != nullptr; });
   const std::size_t equals = version.id.find('=');
   if (!is_plain || equals == std::string::npos || std::isalnum(version.id.front()) == 0) return {};
-  if (version.source == "rpm") return "dnf downgrade " + std::string(version.id).replace(equals, 1, "-");
+  if (version.source == "rpm")
+    return shell_command("dnf downgrade {}", std::string(version.id).replace(equals, 1, "-"));
   if (version.source != "dpkg") return {};
-  std::string packages = version.id;
-  for (const std::string& name : related) packages += " " + name + version.id.substr(equals);
-  return fmt::format("apt-get install --allow-downgrades {} && apt-mark hold {}", packages,
-                     version.id.substr(0, equals));
+  std::vector<std::string> packages{version.id};
+  for (const std::string& name : related) packages.push_back(name + version.id.substr(equals));
+  return shell_command("apt-get install --allow-downgrades {} && apt-mark hold {}", packages,
+                       version.id.substr(0, equals));
 }
 
 Result<void> note_service_start(const Instance& instance) {

@@ -11,6 +11,7 @@
 #include <fstream>
 #include <sstream>
 
+#include "base/command_text.h"
 #include "base/os.h"
 #include "base/subprocess.h"
 
@@ -25,7 +26,7 @@ Result<std::string> run_tool(const std::vector<std::string>& argv, std::chrono::
   options.signals = ChildSignals::reset;
   TRY_ASSIGN(const ProcessOutcome outcome, run_process(std::move(options), timeout));
   if (outcome.exit_code != 0)
-    return make_error(Errc::io, fmt::format("`{}` has failed: {}", boost::join(argv, " "),
+    return make_error(Errc::io, fmt::format("{} has failed: {}", cited_command("{}", argv),
                                             boost::replace_all_copy(outcome.message, "\n", " ")));
   TRY_ASSIGN(const std::uint64_t size, file_size(output.get(), "output"));
   Bytes text(size);

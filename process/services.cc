@@ -5,6 +5,7 @@
 
 #include <thread>
 
+#include "base/command_text.h"
 #include "base/log.h"
 #include "base/mounts.h"
 #include "base/os.h"
@@ -87,7 +88,8 @@ class UnitWatch {
     }
     if (unit->state == Unit::State::inactive && !unit->has_job) {
       if (!has_run_)
-        return make_error(Errc::io, unit_ + " has not started; see `systemctl status " + unit_ + "`");
+        return make_error(Errc::io,
+                          unit_ + " has not started; see " + cited_command("systemctl status {}", unit_));
       return state_ = ServiceState::stopped;
     }
     const bool is_active = unit->state == Unit::State::active;
@@ -228,8 +230,8 @@ Result<int> run_services(const std::string& mountpoint, const Units& units) {
     TRY_ASSIGN(const Unit unit, systemd->show(name));
     const std::optional<Autostart> autostart = find_autostart(unit);
     if (!autostart)
-      return make_error(Errc::invalid_argument,
-                        name + " could start without Sluice; run `sluice protect " + mountpoint + "`");
+      return make_error(Errc::invalid_argument, name + " could start without Sluice; run " +
+                                                    cited_command("sluice protect {}", mountpoint));
     if (name == units.front()) TRY(give_files_to_service_user(unit, mountpoint));
     TRY(real_file_system().open(kPermitDirectory + name, {.write = true, .create = true}));
     const bool was_interrupted = ::unlink((kInterruptedDirectory + name).c_str()) == 0;
@@ -238,8 +240,8 @@ Result<int> run_services(const std::string& mountpoint, const Units& units) {
   }
   const bool starts_first = !wanted.empty() && wanted.front() == units.front();
   if (!starts_first) {
-    print_error(
-        fmt::format("{0} is disabled or was stopped; `systemctl start {0}` starts it", units.front()));
+    print_error(fmt::format("{} is disabled or was stopped; {} starts it", units.front(),
+                            cited_command("systemctl start {}", units.front())));
     systemd->reset_failed(units.front());
   }
   TRY(start_services(*systemd, wanted));

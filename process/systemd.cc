@@ -5,6 +5,7 @@
 
 #include <csignal>
 
+#include "base/command_text.h"
 #include "base/owned.h"
 #include "config/config.h"
 
@@ -147,10 +148,9 @@ class BusSystemd final : public Systemd {
       ::sd_bus_message_read(received, "uoss", &id, &path, &unit, &result);
       if (jobs.erase(path) != 0 && result != std::string_view("done") &&
           result != std::string_view("skipped"))
-        outcome = make_error(
-            Errc::io,
-            fmt::format("the {0} of {1} has ended with the result '{2}'; see `systemctl status {1}`",
-                        job == Job::stop ? "stop" : "start", unit, result));
+        outcome = make_error(Errc::io, fmt::format("the {} of {} has ended with the result '{}'; see {}",
+                                                   job == Job::stop ? "stop" : "start", unit, result,
+                                                   cited_command("systemctl status {}", unit)));
     }
     return outcome;
   }

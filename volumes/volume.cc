@@ -8,6 +8,7 @@
 
 #include "api/api_client.h"
 #include "api/missing_changes.h"
+#include "base/command_text.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "base/subprocess.h"
@@ -185,7 +186,8 @@ Result<void> ContainerVolume::mount(const std::string& user, Repetition repetiti
   const std::uint64_t request = requests_;
   const std::string remedy =
       config.keeps_lease()
-          ? ". To move it here, stop its containers there, and run `sluice volumes take-over " + name_ + "`"
+          ? ". To move it here, stop its containers there, and run " +
+                cited_command("sluice volumes take-over {}", name_)
           : "; stop its containers there first. If none runs, `sluice status` there says why it keeps the "
             "volume";
   Result<void> result;

@@ -5,6 +5,7 @@
 #include "backup/archive/recovered_states.h"
 #include "backup/restore/replay.h"
 #include "base/check.h"
+#include "base/command_text.h"
 #include "base/log.h"
 
 namespace sluice::backup {
@@ -276,10 +277,10 @@ Error Uploader::refuse_other_history(const DatabasePoint& point, storage::Relati
       Errc::position,
       fmt::format(
           "the backup at {} {} (as of {}). Choose one: use another URL, which drops nothing; restore the "
-          "backup, which drops {} of this node; or run `sluice repair backup {}`, which drops {}. Servers "
+          "backup, which drops {} of this node; or run {}, which drops {}. Servers "
           "that overlap in a deploy need --ephemeral",
-          archive_.url(), cause, format_utc(point.timestamp_ms), describe_own_commits(), database_->name(),
-          theirs));
+          archive_.url(), cause, format_utc(point.timestamp_ms), describe_own_commits(),
+          cited_command("sluice repair backup {}", database_->name()), theirs));
 }
 
 /// The commits that the backup lacks. After a restart, the node does not know what it has uploaded.
@@ -294,11 +295,10 @@ std::string Uploader::describe_own_commits() const {
 Result<void> Uploader::refuse_unrestorable() const {
   TRY_ASSIGN(const bool was_unrestorable, context_.was_recovered(database_->name(), kUnrestorable));
   if (!was_unrestorable) return {};
-  return make_error(
-      Errc::corrupt,
-      fmt::format("{} has the damaged backup that the recovery could not restore; run `sluice repair "
-                  "backup {}` to continue it with this node's content",
-                  archive_.url(), database_->name()));
+  return make_error(Errc::corrupt,
+                    fmt::format("{} has the damaged backup that the recovery could not restore; run {} to "
+                                "continue it with this node's content",
+                                archive_.url(), cited_command("sluice repair backup {}", database_->name())));
 }
 
 // Objects never change, so a pinned point without pages repeats the head. Compaction then cannot merge the

@@ -17,6 +17,7 @@
 #include <fstream>
 #include <string_view>
 
+#include "base/command_text.h"
 #include "base/csi_volume.h"
 #include "base/fd.h"
 #include "base/log.h"
@@ -89,7 +90,8 @@ Result<void> detach_if_dead(const std::string& path) {
   if (::statfs(path.c_str(), &answer) == 0 || (errno != ENOTCONN && errno != ECONNABORTED))
     return boost::system::in_place_value;
   if (mounted_at(path).type != kSluiceMountType)
-    return bad_mount_point(path, fmt::format("a dead mount is there; remove it with: umount -l {}", path));
+    return bad_mount_point(path,
+                           "a dead mount is there; remove it with: " + shell_command("umount -l {}", path));
   LOG_INFO("detaching the mount that a dead node left at {}", path);
   if (::umount2(path.c_str(), UMOUNT_NOFOLLOW | MNT_DETACH) == 0) return boost::system::in_place_value;
   return errno == EPERM ? fuserunmount(path, true) : Result<void>(errno_error("umount " + path, errno));

@@ -10,6 +10,7 @@
 #include "backup/archive/policy.h"
 #include "backup/archive/unknown_objects.h"
 #include "backup/restore/moment.h"
+#include "base/command_text.h"
 #include "base/timestamp.h"
 #include "config/config.h"
 #include "host/restore/in_place.h"
@@ -246,8 +247,8 @@ class RestoreRun final : Downloads {
     entry.mode |= S_IRWXU;
     const bool has_owner = present.empty() && restore_attributes(confined::absolute(path), entry).has_value();
     if (!has_owner && ::geteuid() == 0 && st.st_uid != entry.uid)
-      print_error(fmt::format("{} keeps its owner; the application may need `chown {}:{}` on it", path,
-                              entry.uid, entry.gid));
+      print_error(fmt::format("{} keeps its owner; the application may need {} on it", path,
+                              cited_command("chown {}:{}", entry.uid, entry.gid)));
     return {};
   }
 
@@ -280,12 +281,13 @@ class RestoreRun final : Downloads {
       if (!version.empty())
         ignore_error(record_version(primary, {version, false}), "the next start records one");
     };
-    const Result<void> restored =
-        restore_in_place(*node, wanted, *this,
-                         {a_.is_dry_run, a_.force, a_.keeps_running,
-                          a_.mode == Mode::undo ? "to return to the present state, run: " + undo_command(a_)
-                                                : "to undo this, repeat the command with --timestamp ",
-                          a_.only_counts, a_.around_stop, restore_version});
+    const Result<void> restored = restore_in_place(
+        *node, wanted, *this,
+        {a_.is_dry_run, a_.force, a_.keeps_running,
+         a_.mode == Mode::undo
+             ? "to return to the present state, run: " + shell_command("{} ", undo_command(a_))
+             : "to undo this, repeat the command with --timestamp ",
+         a_.only_counts, a_.around_stop, restore_version});
     // Other settings may be the reason why the application has not started.
     const Result<void> shown =
         settings.has_value() ? show_former_settings(*settings, a_.is_dry_run ? "" : description.data_dir)
@@ -305,7 +307,7 @@ class RestoreRun final : Downloads {
     return make_error(
         Errc::invalid_argument,
         fmt::format("{} is not a backup of this cluster; name the database to replace, as in --name {}",
-                    store_.url(), base_name(store_.url())));
+                    store_.url(), shell_word(base_name(store_.url()))));
   }
 
   void add_database(const std::string& name, const backup::Archive& archive, const backup::Target& target,

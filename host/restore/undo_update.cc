@@ -1,8 +1,12 @@
 #include "host/restore/undo_update.h"
 
+#include <fcntl.h>
+
+#include <boost/json.hpp>
 #include <filesystem>
 
 #include "api/protection.h"
+#include "base/command_text.h"
 #include "base/subprocess.h"
 #include "host/compose_project.h"
 #include "host/files.h"
@@ -52,7 +56,7 @@ Result<std::string> plan_service_downgrade(const backup::Update& update, const s
                     "again. If the installation has changed the data, also run `sluice undo TIME`",
                     installed.label, update.to.at(unit).label));
   const std::string install = install_command(former, related_packages(installed)),
-                    start = "sluice app start " + instance;
+                    start = shell_command("sluice app start {}", instance);
   if (install.empty()) return fmt::format("put back {}, and then run: {}", former.label, start);
   if (former.source == "dpkg" && run_tool({"apt-get", "download", "--print-uris", former.id}).has_error())
     print_error("warning: apt no longer offers " + former.id +
@@ -75,11 +79,15 @@ Result<void> undo_service_update(const UndoTarget& target, const std::string& ad
   return {};
 }
 
-/// Makes sure that Docker has the `former` images, and writes a Compose file that chooses them. Returns the
-/// shell commands that check the project's files, and that start those images.
-Result<std::pair<std::string, std::string>> prepare_images(const Containers& containers,
-                                                           const backup::ApplicationVersion& former,
-                                                           const LocalNode& volume) {
+struct ComposeCommands {
+  std::string directory;           ///< in which they run
+  std::vector<std::string> check;  ///< of the project's files
+  std::vector<std::string> start;
+};
+
+/// Makes sure that Docker has the `former` images, and writes a Compose file that chooses them.
+Result<ComposeCommands> prepare_images(const Containers& containers, const backup::ApplicationVersion& former,
+                                       const LocalNode& volume) {
   std::map<std::string, std::string> tags;  // by service
   for (const Container& one : containers) {
     if (!former.contains(one.component()) || tags.contains(one.service)) continue;
@@ -100,19 +108,25 @@ Result<std::pair<std::string, std::string>> prepare_images(const Containers& con
   const std::string directory = parent_directory(net::unix_socket_of(volume.url));
   const std::string path =
       fmt::format("{}/.undo-{}-{}.yml", directory, any.project, system_clock().wall_ms());
-  std::string text = "services:\n", services;
-  for (const auto& [service, tag] : tags) {
-    text += fmt::format("  \"{}\": {{image: \"{}\", pull_policy: never}}\n", service, tag);
-    services += " " + shell_word(service);
-  }
-  TRY(write_text_file(path, text, 0600));
-  std::string compose = fmt::format("cd {} && {} --project-name {}", shell_word(any.labels.at("working_dir")),
-                                    compose_program(), shell_word(any.project));
+  std::vector<std::string> compose = compose_program();
+  compose.insert(compose.end(), {"--project-name", any.project});
   for (const std::string& file : split_list(any.labels.at("environment_file"), ","))
-    compose += " --env-file " + shell_word(file);
+    compose.insert(compose.end(), {"--env-file", file});
   for (const std::string& file : split_list(any.labels.at("config_files") + "," + path, ","))
-    compose += " --file " + shell_word(file);
-  return std::pair(compose + " config >/dev/null", compose + " up --detach --no-deps" + services);
+    compose.insert(compose.end(), {"--file", file});
+  ComposeCommands commands{any.labels.at("working_dir"), compose, compose};
+  commands.check.emplace_back("config");
+  commands.start.insert(commands.start.end(), {"up", "--detach", "--no-deps"});
+  if (std::ranges::any_of(tags, [](const auto& tag) { return tag.first.starts_with('-'); }))
+    commands.start.emplace_back("--");
+  boost::json::object services;  // JSON is YAML
+  for (const auto& [service, tag] : tags) {
+    services[service] = {{"image", tag}, {"pull_policy", "never"}};
+    commands.start.push_back(service);
+  }
+  TRY(write_text_file(path, boost::json::serialize(boost::json::object{{"services", services}}) + "\n",
+                      0600));
+  return commands;
 }
 
 /// Prepares each volume, and continues with the others from within its undo. So `stop_all` runs once all are
@@ -129,11 +143,14 @@ Result<void> undo_together(std::span<const UndoTarget> targets, std::vector<Stop
 Result<void> undo_project_update(const std::vector<UndoTarget>& targets, const LocalNode& chosen,
                                  const Containers& containers, const backup::Update& update, bool force) {
   TRY_ASSIGN(const auto commands, prepare_images(containers, update.from, chosen));
-  const auto& [check, start] = commands;
+  const auto& [directory, check, start] = commands;
+  const UniqueFd nowhere(::open("/dev/null", O_WRONLY | O_CLOEXEC));
+  if (!nowhere) return errno_error("open /dev/null", errno);
   // The project may have been started with variables that this shell lacks, or by a program that hides its
   // files.
   TRY_ASSIGN(const ProcessOutcome checked,
-             run_process({.argv = {"sh", "-c", check}, .descriptors = {}}, std::chrono::minutes(1)));
+             run_process({.argv = in_directory(directory, check), .descriptors = {{1, nowhere.get()}}},
+                         std::chrono::minutes(1)));
   // Compose only warns of a variable that is not set, and still succeeds.
   const bool can_start = checked.exit_code == 0 && checked.message.find("not set") == std::string::npos;
   if (!can_start && !force)
@@ -178,7 +195,7 @@ Result<void> undo_project_update(const std::vector<UndoTarget>& targets, const L
       "after them.");
   if (can_start) print_line("starting the former version");
   const Result<std::string> started =
-      can_start ? run_tool({"sh", "-c", start}) : make_error(Errc::io, checked.message);
+      can_start ? run_tool(in_directory(directory, start)) : make_error(Errc::io, checked.message);
   for (const std::string& name : backup::updated_components(update.from, update.to))
     print_line(fmt::format(
         "Now set the image of {} in the Compose file to its former version, {}. That keeps `docker compose "
@@ -191,7 +208,7 @@ Result<void> undo_project_update(const std::vector<UndoTarget>& targets, const L
   if (started.has_value()) return {};
   return make_error(
       Errc::io, fmt::format("the data is back, but the former version has not started: {}. Start it with: {}",
-                            started.error().message, start));
+                            started.error().message, shell_command("cd {} && {}", directory, start)));
 }
 
 }  // namespace
@@ -283,8 +300,8 @@ Result<void> undo_update(const RestoreArguments& a) {
         backup::updated_components(earlier.from, plan.update.from).empty())
       print_error(fmt::format(
           "warning: that version was updated before. If it has not worked since, this point has data of the "
-          "newer version, and you need `sluice undo {}` instead",
-          format_utc(point->time_ms)));
+          "newer version, and you need {} instead",
+          cited_command("sluice undo {}", format_utc(point->time_ms))));
   if (!advice.empty()) print_line("Afterwards, you will have to " + advice);
   for (UndoTarget& target : targets) {
     target.arguments.timestamp = format_utc(plan.times_ms.at(target.node.name));

@@ -8,6 +8,7 @@
 #include "backup/archive/archive.h"
 #include "backup/archive/tree.h"
 #include "backup/store/location.h"
+#include "base/command_text.h"
 #include "config/environment_file.h"
 #include "config/secrets.h"
 #include "net/http_server.h"
@@ -103,12 +104,11 @@ Result<void> check_unit(const Config& config, const std::string& unit) {
   if (!user || !is_running(config) || passes_test(*user, "-w", config.mountpoint) ||
       ::stat(config.mountpoint.c_str(), &st) != 0 || st.st_uid == 0)
     return {};
-  return make_error(
-      Errc::io,
-      fmt::format(
-          "{0} belongs to user {1}, and {2} cannot write there. If the user had that number on another "
-          "machine, run `chown -R --from={1} {3}: {0}`",
-          config.mountpoint, st.st_uid, unit, service.user));
+  return make_error(Errc::io, fmt::format("{} belongs to user {}, and {} cannot write there. If the user had "
+                                          "that number on another machine, run {}",
+                                          config.mountpoint, st.st_uid, unit,
+                                          cited_command("chown -R --from={} {}: {}", st.st_uid, service.user,
+                                                        config.mountpoint)));
 }
 
 /// A request for the stream without an upgrade tests the credentials and starts nothing.

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "base/command_text.h"
 #include "base/subprocess.h"
 #include "server/maintenance/database_files.h"
 #include "storage/sqlite/database_format.h"
@@ -17,7 +18,7 @@ constexpr auto kHelperDeadline = std::chrono::hours(6);
 // Runs `sluice ARGUMENTS... <input`. Returns its standard error, as the error message if it fails.
 Result<std::string> run_sluice(std::vector<std::string> arguments, const std::string& input,
                                const std::function<bool()>& cancelled) {
-  const std::string what = "sluice " + arguments.front();
+  const std::string what = shell_command("sluice {}", arguments.front());
   UniqueFd file;
   if (const int err = confined::open_regular(confined::absolute(input), O_RDONLY, 0, file))
     return errno_error("open " + input, err);

@@ -5,6 +5,8 @@
 #include <algorithm>
 #include <map>
 
+#include "base/command_text.h"
+
 namespace sluice::server {
 namespace {
 
@@ -75,7 +77,8 @@ void add_silent_peer(ClusterStatus& all, const std::string& url, const Error& er
       problem.message = "the node is unreachable: " + error.message;
       problem.remedy = "start it, or check the network";
       if (node.is_member)
-        problem.remedy += "; if it is gone for good, run `sluice cluster forget " + node.id + "`";
+        problem.remedy +=
+            "; if it is gone for good, run " + cited_command("sluice cluster forget {}", node.id);
     }
     all.problems.push_back(std::move(problem));
   }

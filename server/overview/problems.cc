@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "api/missing_changes.h"
+#include "base/command_text.h"
 #include "cluster/election/member_url.h"
 #include "config/access_config.h"
 #include "config/config.h"
@@ -153,11 +154,11 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
   const std::size_t members = status.election ? status.election->members.size() : 1;
   if (const auto& mode = status.cluster_sync;
       mode && mode->copies_of(members) < status.configured_sync.copies_of(members))
-    list.add(
-        Kind::configuration, Severity::warning,
-        fmt::format("this node has the setting `sync: {}`, but the cluster's sync mode is {}",
-                    to_string(status.configured_sync), to_string(*mode)),
-        "run `sluice cluster sync-mode " + to_string(status.configured_sync) + "`, or change the setting");
+    list.add(Kind::configuration, Severity::warning,
+             fmt::format("this node has the setting `sync: {}`, but the cluster's sync mode is {}",
+                         to_string(status.configured_sync), to_string(*mode)),
+             "run " + cited_command("sluice cluster sync-mode {}", to_string(status.configured_sync)) +
+                 ", or change the setting");
   if (status.follower && !status.follower->stale.empty())
     list.add(Kind::replication, Severity::error, "the follower is " + status.not_ready_reason(),
              "it keeps trying, and serves its old data");

@@ -3,6 +3,7 @@
 #include <array>
 #include <unordered_map>
 
+#include "base/command_text.h"
 #include "base/log.h"
 #include "storage/divergence/diverged.h"
 #include "storage/ltx/checksum.h"
@@ -154,8 +155,8 @@ Result<void> keep(Store& store, Database& database, const std::optional<sqlite::
   TRY_ASSIGN(const Diverged kept, LostAndFound(store).keep(database, std::move(lost), &content));
   LOG_ERROR(
       "{}: clients committed here after the node had died, while it was a replica. The primary does not have "
-      "these commits; they are saved, see `sluice repair diverged show {} {}`",
-      name, name, kept.id);
+      "these commits; they are saved, see {}",
+      name, cited_command("sluice repair diverged show {} {}", name, kept.id));
   return {};
 }
 

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <set>
 
+#include "base/command_text.h"
 #include "base/log.h"
 #include "storage/tree/manifest/manifest.h"
 
@@ -62,11 +63,9 @@ Result<void> DivergenceTracker::save_diverged() {
     LOG_INFO("{}: undoing the commits up to {} that had not reached their quorum", name_, mine.txid);
     return {};
   }
-  LOG_ERROR(
-      "{}: {} change sets up to {} that the cluster {} in epoch {} are kept in lost+found; see `sluice "
-      "repair diverged show {} {}`",
-      name_, kept.change_sets, mine.txid, kept.ancestor ? "does not have" : "may not have",
-      history_.primary_epoch, name_, kept.id);
+  LOG_ERROR("{}: {} change sets up to {} that the cluster {} in epoch {} are kept in lost+found; see {}",
+            name_, kept.change_sets, mine.txid, kept.ancestor ? "does not have" : "may not have",
+            history_.primary_epoch, cited_command("sluice repair diverged show {} {}", name_, kept.id));
   return {};
 }
 

@@ -5,11 +5,13 @@ import errno
 import glob
 import os
 import pty
+import re
 import shutil
 import signal
 import sqlite3
 import stat
 import subprocess
+import tempfile
 import threading
 import time
 
@@ -367,6 +369,28 @@ class Uploads(BackupCase):
         self.assertEqual(self.restored(), other_content)
         add_rows(ours.path("app.db"))
         self.assertIn("another node or cluster", self.sync(ours, code=1))
+
+    def test_remedy_pasted_into_a_shell_repairs_the_database_that_it_names(self):
+        names = ("my notes;touch marker;.db", "--force", "`touch marker`\t'.db")
+        ours, theirs = self.backed_up(), self.node("other")
+        for name in names:
+            add_rows(ours.path(name))
+        self.sync(ours)
+        ours.stop()
+        contents = [add_rows(theirs.path(name), 3) for name in names]
+        theirs.stop()
+        theirs.extra += ["--backup", self.url()]
+        theirs.start()
+        self.sync(theirs, code=1)
+        commands = set(re.findall(r"`(sluice repair backup [^`]+)`", self.sluice("backup", "verify", "--url", theirs.url, code=1)[0]))
+        self.assertEqual(len(commands), len(names), commands)
+        with as_root(), tempfile.TemporaryDirectory() as shell:
+            for command in commands:
+                subprocess.run(["bash", "-c", 'sluice() { "$0" "$@"; }; ' + command, BINARY], check=True, cwd=shell,
+                               env={**os.environ, "SLUICE_URL": theirs.url}, stdout=subprocess.DEVNULL, timeout=60)
+            self.assertEqual(os.listdir(shell), [])
+        self.sync(theirs)
+        self.assertEqual([self.restored(name) for name in names], contents)
 
     def test_failover_continues_one_history(self):
         first, second = self.elected_pair(extra=["--backup", self.url(), *FAST], ttl="3s")
