@@ -5,7 +5,7 @@
 
 #include "cli/client_support.h"
 #include "fuse/mount/mount.h"
-#include "host/versions.h"
+#include "host/service_start.h"
 #include "process/services.h"
 #include "server/application/runner.h"
 #include "server/maintenance/database_files.h"
@@ -53,11 +53,13 @@ void add_internal_commands(CLI::App& app, Command& selected) {
     kill_services(a.first, a.second);
     return kExitOk;
   });
-  auto* start =
-      add(host::kStartCommand, "Record the version of the application of INSTANCE, which is about to start");
-  auto instance = std::make_shared<host::Instance>();
-  start->add_option("INSTANCE", instance->name)->required();
-  on_selected(start, instance, selected, host::note_service_start);
+  auto* start = add("internal-start", "Check that the protected SERVICE may start, and record its version");
+  auto starting = std::make_shared<std::string>();
+  start->add_option("SERVICE", *starting)->required();
+  on_selected(start, starting, selected, host::check_service_start);
+  on_selected(add("internal-renew-drop-ins", "Write the drop-ins of all protected services again"),
+              std::make_shared<std::string>(), selected,
+              [](const std::string&) { return host::renew_drop_ins(); });
   auto* watch = add("internal-watch", "Abort the mount of PROCESS if it is killed but cannot exit");
   auto process = std::make_shared<int>(0);
   watch->add_option("PROCESS", *process)->required();

@@ -19,7 +19,8 @@ install(CODE "
 install(FILES "${CMAKE_BINARY_DIR}/help/sluice.1.gz" DESTINATION share/man/man1)
 install(FILES "${CMAKE_BINARY_DIR}/help/sluice.bash" DESTINATION share/bash-completion/completions RENAME sluice)
 # These files name or have absolute paths, so `cmake --install` omits them.
-install(FILES deploy/systemd/sluice.service deploy/systemd/sluice@.service deploy/systemd/sluice-volumes.service
+install(FILES deploy/systemd/sluice.service deploy/systemd/sluice@.service deploy/systemd/sluice-start@.service
+              deploy/systemd/sluice-volumes.service
         DESTINATION lib/systemd/system COMPONENT system EXCLUDE_FROM_ALL)
 install(FILES deploy/sluice.yml DESTINATION /etc/sluice COMPONENT system EXCLUDE_FROM_ALL)
 
@@ -46,7 +47,7 @@ set(CPACK_INSTALL_DEFAULT_DIRECTORY_PERMISSIONS OWNER_READ OWNER_WRITE OWNER_EXE
 set(CPACK_DEBIAN_FILE_NAME DEB-DEFAULT)
 set(CPACK_DEBIAN_PACKAGE_SECTION database)
 set(CPACK_DEBIAN_PACKAGE_SHLIBDEPS ON)
-set(CPACK_DEBIAN_PACKAGE_RECOMMENDS "ca-certificates, fuse3")
+set(CPACK_DEBIAN_PACKAGE_RECOMMENDS "ca-certificates, fuse3, tzdata")
 set(CPACK_DEBIAN_PACKAGE_SUGGESTS sqlite3)
 set(CPACK_DEBIAN_PACKAGE_CONTROL_STRICT_PERMISSION ON)
 foreach(name conffiles postinst prerm postrm)

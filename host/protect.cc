@@ -7,6 +7,7 @@
 #include <filesystem>
 
 #include "api/alerter.h"
+#include "backup/store/keys.h"
 #include "base/command_text.h"
 #include "config/environment_file.h"
 #include "config/mount_arguments.h"
@@ -17,6 +18,7 @@
 #include "net/http_server.h"
 #include "process/exit_code.h"
 #include "process/service_user.h"
+#include "process/services.h"
 #include "process/settings_files.h"
 
 namespace sluice::host {
@@ -136,8 +138,22 @@ Result<void> fit_beside_other_instances(ProtectArguments& a) {
   return refusal("no port is free for the node; is the loopback interface up?");
 }
 
+Result<void> check_has_units(Systemd& systemd, const Instance& instance, const Config& config) {
+  Units units{instance.unit()};
+  if (!config.services.empty()) units.push_back(start_check_unit(config.services.front()));
+  for (const std::string& name : units) {
+    TRY_ASSIGN(const Unit unit, systemd.show(name));
+    if (!unit.is_loaded())
+      return refusal(
+          fmt::format("systemd lacks {}@.service; install Sluice's package, run `install` from its archive, "
+                      "or copy that file to {}",
+                      name.substr(0, name.find('@')), kUnitDirectory));
+  }
+  return {};
+}
+
 /// Completes the arguments of a new instance, and returns its configuration. Writes nothing.
-Result<Config> new_config(Machine& machine, ProtectArguments& a) {
+Result<Config> new_config(ProtectArguments& a) {
   if (!a.compose.empty()) {
     TRY(compose_unit(a.compose));
     TRY_ASSIGN(a.compose, canonical_path(a.compose));
@@ -149,12 +165,6 @@ Result<Config> new_config(Machine& machine, ProtectArguments& a) {
         "command after `--`");
   if ((kConfigDirectory + "/").starts_with(a.directory + "/") || a.directory == "/")
     return refusal("name the directory that has only the application's data, such as /var/lib/gitea");
-  TRY_ASSIGN(const Unit node, machine.systemd().show(a.instance().unit()));
-  if (!node.is_loaded())
-    return refusal(
-        "systemd lacks sluice@.service; install Sluice's package, run `install` from its archive, or copy "
-        "that file to " +
-        kUnitDirectory);
   if (!std::filesystem::is_directory(a.directory) && a.key_file.empty() &&
       (a.application.empty() || path_exists(a.directory)))
     return refusal(a.directory + " is not a directory; to restore a backup there, add --backup-key-file");
@@ -312,12 +322,13 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
   TRY(resolve_settings(a));
   TRY(resolve_command(a));
   const Instance instance = a.instance();
-  TRY_ASSIGN(const Config config,
-             path_exists(instance.config_file()) ? amended_config(a) : new_config(machine, a));
+  TRY_ASSIGN(const Config config, path_exists(instance.config_file()) ? amended_config(a) : new_config(a));
+  TRY(check_has_units(machine.systemd(), instance, config));
   TRY(check_agrees(a, config));
   TRY(check_heartbeat_is_unshared(config.alerts.heartbeat_url, instance.config_file(), a.root));
   if (!a.key_file.empty()) {
-    TRY_ASSIGN(a.key_file, canonical_path(a.key_file));
+    TRY(backup::read_key_file(a.key_file));
+    a.key_file = std::filesystem::absolute(a.key_file);  // a pipe has no canonical path
   }
   if (::chdir("/") != 0) return errno_error("chdir", errno);
 

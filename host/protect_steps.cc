@@ -253,11 +253,9 @@ Result<void> ProtectSteps::stop_services() {
     const bool is_alone = !config_.lease.elects() && !config_.is_replica();
     const bool follows_systemd =
         is_alone && (unit.is_enabled || find_autostart(unit) == Autostart::while_enabled);
-    TRY(write_unit_file(
-        instance_.service_drop_in(name),
-        service_drop_in(name, instance_.unit(),
-                        follows_systemd ? Autostart::while_enabled : Autostart::always,
-                        fmt::format("{} {} {}", own_program(), kStartCommand, instance_.name))));
+    TRY(write_unit_file(instance_.service_drop_in(name),
+                        service_drop_in(name, instance_.unit(),
+                                        follows_systemd ? Autostart::while_enabled : Autostart::always)));
   }
   for (const std::string& name : guarded)
     if (std::ranges::count(config_.services, name) == 0)

@@ -115,9 +115,6 @@ std::string install_command(const backup::Component& version, const std::vector<
 }
 
 Result<void> note_service_start(const Instance& instance) {
-  // This runs as root with the service's environment, whose PATH may have directories of the service's user.
-  ::clearenv();
-  ::setenv("PATH", "/usr/bin:/bin", 1);
   // While this file exists, a version may have started without a record.
   const std::string unrecorded = instance.config_dir() + "/unrecorded-start";
   const bool has_missed_start = path_exists(unrecorded);

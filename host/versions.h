@@ -9,9 +9,6 @@
 
 namespace sluice::host {
 
-/// The subcommand that runs note_service_start().
-inline constexpr const char* kStartCommand = "internal-start";
-
 Result<backup::ApplicationVersion> recorded_version(const ApiClient& primary);
 /// Errc::too_large if the root directory has no room for it.
 Result<void> record_version(const ApiClient& primary, const backup::VersionRecord& record);

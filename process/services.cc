@@ -17,6 +17,9 @@ namespace sluice {
 namespace {
 
 const std::string kPermitDirectory = "/run/sluice/may-run/";
+/// Has a file for each unit that check_start() has let start, until it finds that unit down and without a
+/// permit.
+const std::string kCheckedDirectory = "/run/sluice/checked/";
 /// Has a file for each unit that was running when Sluice stopped it, until Sluice starts it again.
 const std::string kInterruptedDirectory = "/run/sluice/interrupted/";
 const std::string kSkippedDirectory = "/run/sluice/skipped/";
@@ -155,31 +158,59 @@ Result<int> watch_unit(Systemd& systemd, Signals& signals, UnitWatch watch) {
 
 }  // namespace
 
-// systemd skips the conditions of [Unit] when it restarts a service by itself, but not ExecCondition.
-// There is no `Wants=`, because a socket or a timer of the service would then start a node that was stopped.
-std::string service_drop_in(const std::string& service, const std::string& node_unit, Autostart autostart,
-                            const std::string& before_start) {
+// There is no `Wants=` of the node, because a socket or a timer of the service would then start a node that
+// was stopped. The second condition keeps a permit that arrives just after the check from starting the
+// service.
+std::string service_drop_in(const std::string& service, const std::string& node_unit, Autostart autostart) {
   return fmt::format(
       R"(# Written by `sluice protect`. The service runs only while Sluice has mounted its data and is the primary.
 [Unit]
-After={0}
-ConditionPathExists={1}
-[Service]
-ExecCondition=+/usr/bin/test -e {1}
-ExecCondition=-+{3}
-{2})",
-      node_unit, kPermitDirectory + service, autostart == Autostart::while_enabled ? kWhileEnabled : "",
-      before_start);
+Requires={0}
+After={0} {1}
+ConditionPathExists={2}
+ConditionPathExists={3}
+{4})",
+      start_check_unit(service), node_unit, kPermitDirectory + service, kCheckedDirectory + service,
+      autostart == Autostart::while_enabled ? kWhileEnabled : "");
+}
+
+std::optional<Autostart> autostart_of_drop_in(const std::string& service, std::string_view text) {
+  if (text.find(kPermitDirectory + service) == std::string_view::npos) return std::nullopt;
+  return text.ends_with(kWhileEnabled) ? Autostart::while_enabled : Autostart::always;
 }
 
 std::optional<Autostart> find_autostart(const Unit& unit) {
   for (const std::string& path : unit.drop_ins) {
     const Bytes text =
         value_or(read_file(real_file_system(), path, 1u << 20), {}, "it is then not the node's");
-    if (as_text(text).find(kPermitDirectory + unit.id) == std::string_view::npos) continue;
-    return as_text(text).ends_with(kWhileEnabled) ? Autostart::while_enabled : Autostart::always;
+    if (const auto autostart = autostart_of_drop_in(unit.id, as_text(text))) return autostart;
   }
   return std::nullopt;
+}
+
+std::string start_check_unit(const std::string& service) {
+  return "sluice-start@" + service;
+}
+
+Result<void> check_start(Systemd& systemd, const std::string& service, FunctionRef<void()> before_start) {
+  FileSystem& fs = real_file_system();
+  const Result<Unit> unit = systemd.show(service);
+  TRY_ASSIGN(const bool has_permit, fs.exists(kPermitDirectory + service));
+  if (!has_permit) {
+    // A skipped start fails no package's script and no timer. But systemd may test no conditions when it
+    // restarts a service by itself.
+    if (unit.has_value() && unit->is_down()) return unlink_if_exists(fs, kCheckedDirectory + service);
+    return make_error(Errc::busy, service + " may not start now; `sluice status` says why");
+  }
+  // `systemctl start` asks for this check even if the service runs, and then starts nothing.
+  if (unit.has_error() || unit->state != Unit::State::active) before_start();
+  return note_checked_start(service);
+}
+
+Result<void> note_checked_start(const std::string& service) {
+  TRY(real_file_system().make_directories(parent_directory(kCheckedDirectory)));
+  TRY(real_file_system().open(kCheckedDirectory + service, {.write = true, .create = true}));
+  return {};
 }
 
 Result<void> start_services(Systemd& systemd, const Units& units) {

@@ -2,10 +2,11 @@
 //
 // The runner starts `sluice internal-service` in place of the application's command. That process starts the
 // units, watches the first one, and stops them all when that fails or when it gets a stop signal. A unit can
-// start only while its *permit* exists, which is a file that its drop-in tests. Whoever sees that process end
-// calls kill_services().
+// start only while its *permit* exists, which is a file that its drop-in and check_start() test. Whoever sees
+// that process end calls kill_services().
 #pragma once
 
+#include "base/function_ref.h"
 #include "process/systemd.h"
 
 namespace sluice {
@@ -24,11 +25,21 @@ enum class Autostart {
   while_enabled,  ///< so that `systemctl disable --now` lasts. A node also starts again what it has stopped.
 };
 /// The text of the drop-in that lets a service start only if the node with the unit `node_unit` permits it.
-/// The command `before_start` runs before all of the service's own, and may fail.
-std::string service_drop_in(const std::string& service, const std::string& node_unit, Autostart autostart,
-                            const std::string& before_start);
+/// It has no command, because that would get the service's environment.
+std::string service_drop_in(const std::string& service, const std::string& node_unit, Autostart autostart);
+/// nullopt unless `text` is such a drop-in of `service`.
+std::optional<Autostart> autostart_of_drop_in(const std::string& service, std::string_view text);
 /// nullopt if systemd has not loaded such a drop-in.
 std::optional<Autostart> find_autostart(const Unit& unit);
+
+/// The unit that the drop-in requires. It calls check_start().
+std::string start_check_unit(const std::string& service);
+/// Decides whether the start of `service` goes on, and calls `before_start` if so. Without a permit, systemd
+/// skips the start, or this fails.
+Result<void> check_start(Systemd& systemd, const std::string& service, FunctionRef<void()> before_start);
+
+/// Makes systemd call check_start() at the next start, even if the permit is gone by then.
+Result<void> note_checked_start(const std::string& service);
 
 /// Starts the `units`, except one-shot jobs. Also starts what stopped with them: their sockets, and the
 /// enabled services that depend on them. Does not wait for the services.

@@ -48,6 +48,7 @@ class Server(PreviousReleaseCase):
         process = self.sh("systemctl show --value --property MainPID idle")
         self.install_this_release()
         self.assertEqual(self.running_version("idle"), PREVIOUS)
+        self.assertEqual(self.sh("systemctl show --value --property ExecCondition idle"), "")
         self.refused("sluice upgrade")
         self.assertEqual(self.sh("systemctl show --value --property MainPID idle"), process)
         self.assertIn("its backup is verified", self.sh("sluice protect idle"))

@@ -85,7 +85,7 @@ class ProtectCase(SetupCase):
     def setUp(self):
         super().setUp()
         for name in self.names:
-            self.sh("apt-get update; apt-get install -y ./sluice_*.deb sqlite3 curl", name)
+            self.sh("dpkg --install sluice_*.deb" if self.system else "apt-get update; apt-get install -y ./sluice_*.deb sqlite3 curl", name)
 
     def shell_on(self, name):
         return [*self.machines[name].prefix, "HOME=/root", *(f"{key}={value}" for key, value in self.bucket_variables.items())]
@@ -381,6 +381,99 @@ class Command(ProtectCase):
         self.wait_for("cat /srv/shop/starts", "^www-data red(\nwww-data blue){3}$")
         self.sh("sluice unprotect shop; ! pidof sleep")
         self.assertEqual(self.sh("sqlite3 /srv/shop/app.db 'SELECT * FROM t'"), "42")
+
+
+class Inputs(ProtectCase):
+    def test_variables_keys_and_paths_arrive_as_they_are(self):
+        self.sh("install -d -o www-data -g www-data /srv/shop; mkdir -p /var/backups/shop")
+        variables = 'SECRET_KEY="k3y" # do not change\nDEBUG=false # for now\nOPTIONS="{\\"a\\": \\"$DEBUG ä\\"}"\nHASH=\'$2y$10\'\n'
+        (self.root_of("node1") / "root/.env").write_bytes(variables.replace("\n", "\r\n").encode("utf-16"))
+        protect = "sluice protect /srv/shop --backup file:///var/backups/shop --owner www-data --env-file .env"
+        command = " -- sh -c 'printenv SECRET_KEY DEBUG OPTIONS HASH >>/srv/shop/seen; exec sleep 999'"
+        values = ["k3y", "false", '{"a": "false ä"}', "$2y$10"]
+        self.sh(protect + command)
+        self.assertEqual(self.sh("cat /srv/shop/seen").splitlines(), values)
+
+        self.sh("sluice unprotect shop; mv /etc/sluice/shop/backup.key /root; rm -r /srv/shop /etc/sluice/shop")
+        self.sh(f"cat backup.key | {protect} --backup-key-file /dev/stdin {command}; cmp backup.key /etc/sluice/shop/backup.key")
+        self.assertEqual(self.sh("cat /srv/shop/seen").splitlines(), values * 2)
+
+        self.assertIn(".env:2: ", self.refused(f"printf 'A=1\\nB=$AWS_SECRET_ACCESS_KEY\\n' >.env; {protect} {command}"))
+        odd = shlex.quote("/srv/a\rb")
+        self.assertIn("control characters", self.refused(f"mkdir {odd}; sluice protect {odd} --name odd --backup file:///var/backups/odd -- sleep 999"))
+
+
+class TracedService(ProtectCase):
+    """The loader's tracing writes one file for each process that has the service's variables."""
+
+    def main_process(self):
+        return self.sh("systemctl show --value --property MainPID idle")
+
+    def checks(self):
+        return int(self.sh("journalctl --sync; journalctl --unit sluice-start@idle | grep -c Starting"))
+
+    def tracing_users(self):
+        self.sh("rm -f /srv/trace/*; systemctl restart idle")
+        self.wait_for("find /srv/trace -type f -user www-data", "log")
+        return set(self.sh("stat --format %U /srv/trace/*").split())
+
+    def setUp(self):
+        super().setUp()
+        self.sh(IDLE.format("/var/lib/idle") + """install -d -o www-data /srv/trace; mkdir /etc/systemd/system/idle.service.d
+            printf '[Service]\\nRestart=always\\nEnvironment=LD_DEBUG=libs LD_DEBUG_OUTPUT=/srv/trace/log\\n' >/etc/systemd/system/idle.service.d/own.conf
+            systemctl daemon-reload; sluice protect /var/lib/idle --service idle --backup file:///var/backups/idle""")
+
+
+class StartCheck(TracedService):
+    def test_each_kind_of_start_is_checked_without_the_variables_of_the_service(self):
+        before = self.checks()
+        self.assertEqual(self.tracing_users(), {"www-data"})
+        self.sh("systemctl stop idle; systemctl start idle")
+        self.assertEqual(self.checks(), before + 2)
+
+        # While Sluice's watcher is stopped, only systemd restarts the service.
+        self.sh("kill -STOP $(grep -lx sluice-service /proc/*/comm | cut -d/ -f3)")
+        self.sh(f"kill -KILL {self.main_process()}")
+        self.wait_for("systemctl show --property NRestarts --property ActiveState idle", "NRestarts=1\nActiveState=active")
+        self.assertEqual(self.checks(), before + 3)
+        self.sh(f"rm /run/sluice/may-run/idle.service /srv/trace/*; kill -KILL {self.main_process()}")
+        wait_until(lambda: self.checks() == before + 4, 60, self.logs)
+        self.wait_for("systemctl list-jobs", "No jobs")
+        self.assertEqual((self.main_process(), self.sh("ls /srv/trace")), ("0", ""))
+
+        # Without a permit, a package's script can still ask for a restart.
+        self.sh("systemctl stop idle; systemctl restart idle")
+        refused = self.checks()
+        self.sh("systemctl restart idle")
+        self.assertEqual((self.main_process(), self.sh("ls /srv/trace"), self.checks()), ("0", "", refused))
+
+
+class StartCheckOnDebian13(StartCheck):
+    """Its systemd restarts a service in another way."""
+
+    system = "13"
+
+
+class RenewedDropIn(TracedService):
+    FORMER_DROP_IN = """[Unit]
+After=sluice@idle.service
+ConditionPathExists=/run/sluice/may-run/idle.service
+[Service]
+ExecCondition=+/usr/bin/test -e /run/sluice/may-run/idle.service
+ExecCondition=-+/usr/bin/sluice internal-start idle
+X-Sluice-Autostart=while-enabled
+"""
+
+    def test_installing_the_package_renews_the_drop_in_of_a_running_service(self):
+        drop_in = self.root_of("node1") / "etc/systemd/system/idle.service.d/sluice-idle.conf"
+        wanted = drop_in.read_text()
+        drop_in.write_text(self.FORMER_DROP_IN)
+        self.sh("systemctl daemon-reload")
+        self.assertEqual(self.tracing_users(), {"root", "www-data"})
+        process = self.sh("rm -r /run/sluice/checked; systemctl show --value --property MainPID idle")
+        self.sh("dpkg --install sluice_*.deb")
+        self.assertEqual((drop_in.read_text(), self.main_process()), (wanted, process))
+        self.assertEqual(self.tracing_users(), {"www-data"})
 
 
 class RelatedUnits(ProtectCase):

@@ -14,6 +14,7 @@ from systemd_machine import SystemdMachine
 
 class SetupCase(LanCase):
     names = NODES
+    system = None  # see SystemdMachine
 
     def setUp(self):
         use_podman()
@@ -22,7 +23,7 @@ class SetupCase(LanCase):
         self.machines = {name: self.boot(name) for name in self.names}
 
     def boot(self, name):
-        machine = SystemdMachine()
+        machine = SystemdMachine(self.system)
         self.addCleanup(machine.close)
         machine.boot()
         self.plug_in(name, machine)
