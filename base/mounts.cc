@@ -44,6 +44,14 @@ Result<UniqueFd> open_fusectl_file(dev_t device, const char* name, int access) {
   return found;
 }
 
+/// The kernel escapes only spaces, tabs and line feeds, but a stream also splits at these.
+std::string escape_other_spaces(const std::string& line) {
+  std::string escaped;
+  for (const char c : line)
+    escaped += c == '\v' ? "\\013" : c == '\f' ? "\\014" : c == '\r' ? "\\015" : std::string(1, c);
+  return escaped;
+}
+
 }  // namespace
 
 std::vector<MountEntry> list_mounts(const std::string& process) {
@@ -51,7 +59,7 @@ std::vector<MountEntry> list_mounts(const std::string& process) {
   std::vector<MountEntry> mounts;
   for (std::string line; std::getline(in, line);) {
     // "36 35 98:0 /root /mount/point options - type source options"
-    std::istringstream fields(line);
+    std::istringstream fields(escape_other_spaces(line));
     std::string skipped, path, options, type, source;
     unsigned major_number = 0, minor_number = 0;
     char colon = 0;

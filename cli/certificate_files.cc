@@ -21,9 +21,9 @@ Result<std::optional<net::KeyPair>> read_authority(const std::string& base) {
     return make_error(Errc::not_found, base + (has_key ? ".pem" : ".key") +
                                            " is missing; run the command in the directory that has the whole "
                                            "authority, or in a new one");
-  TRY_ASSIGN(const Bytes certificate, read_file(fs, base + ".pem", 1 << 20));
-  TRY_ASSIGN(const Bytes key, read_file(fs, base + ".key", 1 << 20));
-  return std::optional(net::KeyPair{std::string(as_text(certificate)), std::string(as_text(key))});
+  TRY_ASSIGN(const std::string certificate, read_text_file(base + ".pem"));
+  TRY_ASSIGN(const std::string key, read_text_file(base + ".key"));
+  return std::optional(net::KeyPair{certificate, key});
 }
 
 net::CertificateRequest certificate_request(std::string name, std::vector<std::string> hosts,

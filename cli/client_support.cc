@@ -10,8 +10,8 @@
 
 #include "base/fd.h"
 #include "base/os.h"
+#include "config/time_phrase.h"
 #include "host/local_node.h"
-#include "host/restore/time_phrase.h"
 #include "net/json_text.h"
 
 namespace sluice::cli {
@@ -59,7 +59,7 @@ void add_key_option(CLI::App* command, std::string& key_file) {
 
 CLI::Option* add_timestamp_option(CLI::App* command, std::string& timestamp, const std::string& help) {
   const auto normalize_timestamp = [](std::string& text) {
-    const Result<std::int64_t> time_ms = host::parse_time_phrase(text, system_clock().wall_ms());
+    const Result<std::int64_t> time_ms = parse_time_phrase(text, system_clock().wall_ms());
     if (time_ms.has_value()) text = format_utc(*time_ms);
     return time_ms.has_value() ? std::string() : time_ms.error().message;
   };

@@ -4,6 +4,7 @@
 
 #include <CLI/CLI.hpp>
 
+#include "base/input_file.h"
 #include "cli/setup_options.h"
 #include "config/litefs.h"
 #include "host/instance.h"
@@ -64,6 +65,7 @@ bool run_doctor(MountArguments arguments) {
     return is_suitable;
   }
   const Result<Config> config = make_config(arguments);
+  refuse_input_from_pipes();  // as the node does
   bool is_suitable = print_findings(server::check_machine(config.has_value() ? *config : Config()));
   is_suitable &= print_findings(check_configuration(config, arguments.config_file));
   if (config.has_error()) return false;

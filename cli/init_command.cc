@@ -93,7 +93,7 @@ std::filesystem::path earlier_directory(const InitArguments& a, const std::strin
   std::error_code error;
   std::set<std::pair<bool, std::string>> similar;  // those of the same kind first
   for (const auto& entry : std::filesystem::directory_iterator(a.output, error)) {
-    const auto content = host::read_text_file(entry.path() / "sluice.yml");
+    const auto content = read_text_file(entry.path() / "sluice.yml");
     if (content && entry.path().filename() == host) return entry.path();
     if (content && (kind_of_config(*content) == host::NodeKind::edge) == (kind == host::NodeKind::edge))
       similar.emplace(kind_of_config(*content) != kind, entry.path());
@@ -108,7 +108,7 @@ Result<std::string> edited_config(const InitArguments& a, const std::optional<ho
   const std::string generated = host::node_config(a, host, kind);
   const std::filesystem::path directory = a.force ? "" : earlier_directory(a, host, kind);
   if (directory.empty()) return generated;
-  TRY_ASSIGN(const std::string edited, host::read_text_file(directory / "sluice.yml"));
+  TRY_ASSIGN(const std::string edited, read_text_file(directory / "sluice.yml"));
   if ((kind_of_config(edited) == host::NodeKind::edge) !=
       (kind == host::NodeKind::edge))  // their secrets differ
     return make_error(Errc::exists,
@@ -135,7 +135,7 @@ Result<std::string> edited_config(const InitArguments& a, const std::optional<ho
 
 /// Returns the content of the file with the token for the status page, which it creates if necessary.
 Result<std::string> monitor_token(const std::string& path) {
-  if (const auto earlier = host::read_text_file(path)) return earlier;
+  if (const auto earlier = read_text_file(path)) return earlier;
   TRY_ASSIGN(const std::string token, random_token());
   TRY(host::write_text_file(path, token + "\n", 0600));
   return token + "\n";
@@ -158,7 +158,7 @@ Result<void> write_node_files(const InitArguments& a, const NodeFiles& node, con
       TRY(host::write_text_file(node.directory + "/access", "monitor " + token, 0600));
   }
   for (const char* secret : {"/backup.key", "/credentials"})
-    if (const auto text = host::read_text_file(a.output + secret); text && node.kind != host::NodeKind::edge)
+    if (const auto text = read_text_file(a.output + secret); text && node.kind != host::NodeKind::edge)
       TRY(host::write_text_file(node.directory + secret, *text, 0600));
   return host::write_text_file(node.directory + "/sluice.yml", node.config, 0600);  // --env may have secrets
 }
@@ -254,7 +254,7 @@ Result<std::optional<host::SetupArguments>> recall_arguments(InitArguments& a) {
 /// another account changes nothing.
 std::string find_credentials(const InitArguments& a) {
   for (const std::string& directory : {a.output, a.from})
-    if (const auto text = host::read_text_file(directory + "/credentials"); text && !directory.empty())
+    if (const auto text = read_text_file(directory + "/credentials"); text && !directory.empty())
       return *text;
   return a.backup.starts_with("file:") ? "" : bucket_variables();
 }
@@ -268,7 +268,7 @@ Result<void> init_cluster(InitArguments a) {
   const std::string credentials = find_credentials(a);
   a.has_credentials = !credentials.empty();
   TRY_ASSIGN(const std::string server_key,
-             a.from.empty() ? std::string() : host::read_text_file(a.from + "/backup.key"));
+             a.from.empty() ? std::string() : read_text_file(a.from + "/backup.key"));
   const std::string key_path = a.output + "/backup.key";
   TRY_ASSIGN(const auto found, read_authority(a.output + "/ca"));
   std::error_code error;

@@ -14,6 +14,7 @@
 #include <memory>
 #include <sstream>
 
+#include "base/input_file.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "base/subprocess.h"
@@ -202,6 +203,7 @@ Result<Config> load_config(MountArguments& arguments, server::DescriptorLink* li
     arguments.config_text = as_text(text);
   }
   TRY(read_config_file(arguments));
+  refuse_input_from_pipes();
   return make_config(arguments);
 }
 

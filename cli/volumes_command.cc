@@ -134,11 +134,11 @@ Result<void> install_volumes(VolumeArguments a) {
   TRY(real_file_system().make_directories(host::kConfigDirectory));
   if (a.key_file.empty() && !host::path_exists(installed_key))
     TRY(backup::generate_key(installed_key, backup::KeyFile::create));
-  TRY_ASSIGN(const std::string key, host::read_text_file(a.key_file.empty() ? installed_key : a.key_file));
+  TRY_ASSIGN(const std::string key, read_text_file(a.key_file.empty() ? installed_key : a.key_file));
   std::string credentials = bucket_variables();
   if (credentials.empty()) {
     TRY_ASSIGN(credentials,
-               empty_if_missing(host::read_text_file(host::kConfigDirectory + "/volumes.credentials")));
+               empty_if_missing(read_text_file(host::kConfigDirectory + "/volumes.credentials")));
   }
   // A trial in another directory keeps a mistake from replacing a configuration that works.
   const std::string trial = "/run/sluice-volumes-install";
@@ -147,7 +147,7 @@ Result<void> install_volumes(VolumeArguments a) {
   for (const char* file : {"/volumes.key", "/volumes.credentials", "/volumes.yml"})
     ::unlink((trial + file).c_str());
   TRY(tried);
-  if (const auto earlier = host::read_text_file(installed_key);
+  if (const auto earlier = read_text_file(installed_key);
       before.has_value() && earlier && *earlier != key)  // another backup may need it
     TRY(host::write_text_file(fmt::format("{}.{}", installed_key, system_clock().wall_ms()), *earlier, 0600));
   TRY(write_and_check(a, key, credentials, host::kConfigDirectory));

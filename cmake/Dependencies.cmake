@@ -10,6 +10,7 @@ find_package(OpenSSL REQUIRED)
 find_package(CURL 7.88 REQUIRED)
 find_package(yaml-cpp REQUIRED)
 find_package(prometheus-cpp REQUIRED)
+find_library(CCTZ_LIBRARY cctz REQUIRED)  # Debian's package has no file for CMake or pkg-config
 pkg_check_modules(FUSE3 REQUIRED IMPORTED_TARGET fuse3)
 pkg_check_modules(SQLITE3 REQUIRED IMPORTED_TARGET sqlite3)
 pkg_check_modules(SYSTEMD REQUIRED IMPORTED_TARGET libsystemd)

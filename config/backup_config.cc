@@ -6,8 +6,8 @@
 #include <sstream>
 
 #include "base/clock.h"
-#include "base/timestamp.h"
 #include "config/setters.h"
+#include "config/time_phrase.h"
 
 namespace sluice {
 namespace {
@@ -114,11 +114,11 @@ const std::vector<ConfigKey>& backup_keys() {
        "start a new cluster with the data of another one's backup, which is only read",
        set_source_url<&BackupConfig::restore_from>},
       {"backup.restore-timestamp", "--restore-timestamp", "TIME",
-       "with --restore-from, start with the data of this RFC 3339 time (default: the latest)",
+       "with --restore-from, start with the data of this time, which needs a zone (default: the latest)",
        [](Config& c, const std::string& v) -> Message {
-         c.backup.restore_time_ms = parse_timestamp_ms(v);
-         if (!c.backup.restore_time_ms)
-           return "'" + v + "' is not a time with a zone, such as 2026-12-24T10:00:00Z";
+         const Result<std::int64_t> time_ms = parse_fixed_time(v);
+         if (time_ms.has_error()) return time_ms.error().message;
+         c.backup.restore_time_ms = *time_ms;
          if (backup::is_in_future(*c.backup.restore_time_ms, system_clock().wall_ms()))
            return v + " is in the future";
          return std::nullopt;

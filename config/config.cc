@@ -1,6 +1,7 @@
 #include "config/config.h"
 
 #include <unistd.h>
+#include <yaml-cpp/depthguard.h>
 #include <yaml-cpp/yaml.h>
 
 #include <algorithm>
@@ -10,6 +11,7 @@
 
 #include "base/check.h"
 #include "base/kernel.h"
+#include "config/limits.h"
 #include "config/setters.h"
 #include "net/url/url.h"
 
@@ -146,7 +148,7 @@ class Loader {
         errors_.push_back({line, prefix, "a key must be a plain word"});
         continue;
       }
-      const std::string key = prefix.empty() ? entry.first.Scalar() : prefix + "." + entry.first.Scalar();
+      const std::string key = (prefix.empty() ? "" : prefix + ".") + text_of(entry.first);
       if (!seen.insert(key).second) {
         errors_.push_back({line, key, "is set twice"});
         continue;
@@ -156,6 +158,17 @@ class Loader {
   }
 
  private:
+  /// An alias takes a few bytes of the file, but repeats all that it stands for.
+  void count(const YAML::Node& node, std::size_t bytes) {
+    visited_bytes_ += bytes;
+    if (visited_bytes_ > kMaxYamlBytes)
+      throw YAML::Exception(node.Mark(), "its aliases repeat too much text");
+  }
+  const std::string& text_of(const YAML::Node& node) {
+    count(node, node.Scalar().size() + 1);
+    return node.Scalar();
+  }
+
   void value(const YAML::Node& node, const std::string& key, int line) {
     if (key == "exec") return exec(node, line);
     if (is_section(key)) {
@@ -168,12 +181,12 @@ class Loader {
       errors_.push_back({line, key, "is not a setting of Sluice"});
     } else if (node.IsSequence() && find_config_key(key) != nullptr && find_config_key(key)->is_list) {
       std::string lines;
-      for (const auto& item : node) lines += item.Scalar() + "\n";
+      for (const auto& item : node) lines += text_of(item) + "\n";
       scalar(key, lines, line);
     } else if (!node.IsScalar() && !node.IsNull()) {
       errors_.push_back({line, key, "must be a single value"});
     } else {
-      scalar(key, node.IsNull() ? std::string() : node.Scalar(), line);
+      scalar(key, node.IsNull() ? std::string() : text_of(node), line);
     }
   }
 
@@ -202,15 +215,16 @@ class Loader {
     }
     for (const auto& item : node) {
       const int item_line = item.Mark().line + 1;
+      count(item, item.size());
       if (!item.IsMap() || !item["cmd"] || !item["cmd"].IsScalar()) {
         errors_.push_back({item_line, "exec", "each item needs a cmd"});
         continue;
       }
       bool if_candidate = false;
       for (const auto& field : item) {
-        const std::string name = field.first.Scalar();
+        const std::string name = text_of(field.first);
         if (name == "cmd") continue;
-        const std::string text = field.second.IsScalar() ? field.second.Scalar() : "";
+        const std::string text = field.second.IsScalar() ? text_of(field.second) : "";
         const int field_line = field.first.Mark().line + 1;
         if (name != "if-candidate") {
           errors_.push_back({field_line, "exec." + name, "is not a setting of Sluice"});
@@ -225,7 +239,7 @@ class Loader {
   }
 
   void command(const YAML::Node& node, int line, bool if_candidate) {
-    auto argv = split_command(node.Scalar());
+    auto argv = split_command(text_of(node));
     if (!argv) {
       errors_.push_back({line, "exec", "the command has an unterminated quote"});
     } else if (!argv->empty()) {
@@ -247,6 +261,7 @@ class Loader {
 
   Config& config_;
   std::vector<ConfigError>& errors_;
+  std::size_t visited_bytes_ = 0;
 };
 
 Message set_services(Config& c, const std::string& v) {
@@ -518,6 +533,7 @@ const ConfigKey* find_config_key(std::string key) {
 }
 
 std::vector<ConfigError> load_yaml(std::string_view text, Config& config) {
+  if (text.size() > kMaxYamlBytes) return {{0, "", "the file has more than 2 MiB with its variables"}};
   std::vector<ConfigError> errors;
   try {
     const YAML::Node root = YAML::Load(std::string(text));
@@ -526,8 +542,10 @@ std::vector<ConfigError> load_yaml(std::string_view text, Config& config) {
     } else if (!root.IsNull()) {
       errors.push_back({root.Mark().line + 1, "", "the file must consist of keys and values"});
     }
+  } catch (const YAML::DeepRecursion& e) {
+    errors = {{e.mark.line + 1, "", "the file is nested too deeply"}};
   } catch (const YAML::Exception& e) {
-    errors.push_back({e.mark.line + 1, "", "not YAML: " + e.msg});
+    errors = {{e.mark.line + 1, "", "not YAML: " + e.msg}};
   }
   std::stable_sort(errors.begin(), errors.end(),
                    [](const ConfigError& a, const ConfigError& b) { return a.line < b.line; });

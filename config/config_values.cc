@@ -15,6 +15,7 @@
 #include "base/bytes.h"
 #include "base/subprocess.h"
 #include "config/config.h"
+#include "config/limits.h"
 
 namespace sluice {
 namespace {
@@ -88,7 +89,7 @@ std::optional<std::string> expand_braces(std::string_view inside, const Lookup& 
 
 std::string expand_environment(std::string_view text, const Lookup& lookup) {
   std::string out;
-  while (!text.empty()) {
+  while (!text.empty() && out.size() <= kMaxYamlBytes) {  // load_yaml() refuses more
     const std::size_t dollar = text.find('$');
     out += text.substr(0, dollar);
     if (dollar == std::string_view::npos) break;

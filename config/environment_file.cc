@@ -1,12 +1,12 @@
 #include "config/environment_file.h"
 
-#include <boost/algorithm/string.hpp>
+#include <algorithm>
+#include <array>
 #include <cstdlib>
-#include <sstream>
 
-#include "base/os.h"
+#include "base/input_file.h"
 #include "base/subprocess.h"
-#include "config/config.h"
+#include "config/dotenv.h"
 
 namespace sluice {
 namespace {
@@ -21,37 +21,28 @@ std::vector<std::string> own_bucket_variables() {
   return variables;
 }
 
+Result<std::vector<std::string>> read_variables(const std::string& path, Dollar dollar) {
+  TRY_ASSIGN(const std::string text, read_text_file(path));
+  Result<std::vector<std::string>> variables = parse_dotenv(text, dollar);
+  if (variables.has_value()) return variables;
+  return make_error(Errc::invalid_argument, path + ":" + variables.error().message);
+}
+
 }  // namespace
 
 Result<std::vector<std::string>> read_environment_file(const std::string& path) {
-  TRY_ASSIGN(const Bytes content, read_file(real_file_system(), path, 1u << 20));
-  std::vector<std::string> variables;
-  std::istringstream lines{std::string(as_text(content))};
-  int number = 1;
-  for (std::string line; std::getline(lines, line); ++number) {
-    boost::trim(line);
-    if (line.empty() || line.starts_with('#')) continue;
-    if (line.starts_with("export ")) line.erase(0, line.find(' ') + 1);
-    const std::size_t equals = line.find('=');
-    if (equals == std::string::npos || !is_plain_name(line.substr(0, equals)))
-      return make_error(Errc::invalid_argument, fmt::format("{}:{}: this is not NAME=VALUE", path, number));
-    const char quote = line[equals + 1];
-    if ((quote == '"' || quote == '\'') && line.size() > equals + 2 && line.back() == quote)
-      line.erase(equals + 1, 1).pop_back();
-    variables.push_back(line);
-  }
-  return variables;
+  return read_variables(path, Dollar::expands);
 }
 
 std::string bucket_variables() {
   std::string text;
-  for (const std::string& variable : own_bucket_variables()) text += variable + "\n";
+  for (const std::string& variable : own_bucket_variables()) text += dotenv_line(variable);
   return text;
 }
 
 Result<void> use_credentials_file(const std::string& path) {
   if (path.empty()) return {};
-  TRY_ASSIGN(const auto variables, read_environment_file(path));
+  TRY_ASSIGN(const auto variables, read_variables(path, Dollar::is_text));
   const auto name_of = [](const std::string& variable) { return variable.substr(0, variable.find('=')); };
   for (const std::string& variable : own_bucket_variables()) ::unsetenv(name_of(variable).c_str());
   for (const std::string& variable : variables)

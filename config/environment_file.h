@@ -1,4 +1,4 @@
-// Files with one NAME=VALUE on each line, as Docker and systemd read them. No function here is thread-safe.
+// Files with variables, in the syntax of config/dotenv.h. No function here is thread-safe.
 #pragma once
 
 #include <string>
@@ -8,8 +8,7 @@
 
 namespace sluice {
 
-/// Returns NAME=VALUE for each line that is neither empty nor a comment. Drops a leading `export`, and quotes
-/// around the value. Errc::invalid_argument names a malformed line.
+/// Returns NAME=VALUE for each variable of an application. Errc::invalid_argument names a malformed line.
 Result<std::vector<std::string>> read_environment_file(const std::string& path);
 
 /// This process's variables that say how to reach a bucket, as the text of such a file. Empty if it has none.

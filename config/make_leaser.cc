@@ -3,6 +3,7 @@
 #include <cstdlib>
 
 #include "backup/store/keys.h"
+#include "base/input_file.h"
 #include "base/os.h"
 #include "cluster/lease/consul.h"
 #include "cluster/lease/etcd.h"
@@ -39,8 +40,7 @@ Store etcd(const LeaseConfig& config) {
   if (!config.key.empty()) options.key = config.key;
   options.user = config.etcd_user;
   if (!config.etcd_password_file.empty()) {
-    TRY_ASSIGN(const Bytes content, read_file(real_file_system(), config.etcd_password_file, 4096));
-    options.password = as_text(content);
+    TRY_ASSIGN(options.password, read_text_file(config.etcd_password_file));
     while (!options.password.empty() && (options.password.back() == '\n' || options.password.back() == '\r'))
       options.password.pop_back();
   }

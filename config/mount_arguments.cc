@@ -3,13 +3,12 @@
 #include <cstdlib>
 #include <filesystem>
 
+#include "base/input_file.h"
 #include "base/os.h"
 #include "config/litefs.h"
 
 namespace sluice {
 namespace {
-
-constexpr std::uint64_t kConfigLimit = 1u << 20;
 
 std::optional<std::string> lookup_environment(const std::string& name) {
   const char* value = std::getenv(name.c_str());
@@ -39,9 +38,9 @@ Result<void> read_config_file(MountArguments& arguments) {
   if (arguments.config_file.empty() && arguments.mountpoint.empty())
     arguments.config_file = find_litefs_config();
   if (arguments.config_file.empty() || arguments.config_text) return {};
-  const auto text = read_file(real_file_system(), arguments.config_file, kConfigLimit);
+  const auto text = read_text_file(arguments.config_file);
   if (text.has_error()) return make_error(Errc::invalid_argument, text.error().message);
-  arguments.config_text = as_text(*text);
+  arguments.config_text = *text;
   return {};
 }
 
@@ -60,6 +59,9 @@ Result<Config> make_config(MountArguments arguments) {
     std::string yaml = *arguments.config_text;
     if (!arguments.no_expand) yaml = expand_environment(yaml, lookup_environment);
     errors = load_yaml(yaml, config);
+    // Further checks would miss the settings that the file does have.
+    if (errors.size() == 1 && errors.front().key.empty())
+      return make_error(Errc::invalid_argument, format_errors(arguments.config_file, errors));
   }
   apply_assignments(arguments.assignments, config, errors);
   for (const ConfigKey& key : config_keys()) {

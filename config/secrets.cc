@@ -1,28 +1,17 @@
 #include "config/secrets.h"
 
-#include <fcntl.h>
-#include <sys/stat.h>
-
 #include <algorithm>
 
-#include "base/os.h"
+#include "base/input_file.h"
 
 namespace sluice {
 namespace {
 
-/// Follows symbolic links, through which Kubernetes replaces a mounted Secret.
 Result<std::string> read_secret(const std::string& path) {
-  constexpr off_t kMaxBytes = 1 << 20;
   if (path.empty()) return std::string();
-  const UniqueFd file(::open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK));
-  struct stat st{};
-  if (!file || ::fstat(file.get(), &st) != 0)
-    return make_error(Errc::invalid_argument, errno_error("cannot read " + path, errno).message);
-  if (!S_ISREG(st.st_mode) || st.st_size > kMaxBytes)
-    return make_error(Errc::invalid_argument, path + " is not a regular file of at most 1 MiB");
-  std::string text(static_cast<std::size_t>(st.st_size), '\0');
-  TRY(read_full(file.get(), 0, std::as_writable_bytes(std::span(text)), path));
-  return text;
+  Result<std::string> text = read_text_file(path);
+  if (text.has_value()) return text;
+  return make_error(Errc::invalid_argument, "cannot read a secret: " + text.error().message);
 }
 
 Result<std::string> read_token(const SecretFiles& files) {

@@ -57,11 +57,6 @@ Result<void> make_private_directory(const std::string& path) {
   return real_file_system().sync_directory(parent_directory(path));
 }
 
-Result<std::string> read_text_file(const std::string& path) {
-  TRY_ASSIGN(const Bytes content, read_file(real_file_system(), path, 1u << 20));
-  return std::string(as_text(content));
-}
-
 std::optional<bool> ask_user(const std::string& question) {
   if (::isatty(STDIN_FILENO) == 0) return std::nullopt;
   print_line(question + " Type yes or no.");

@@ -8,6 +8,7 @@
 #include <string>
 
 #include "base/errors.h"
+#include "base/input_file.h"
 
 namespace sluice::host {
 
@@ -23,8 +24,6 @@ bool is_in_sluice_mount(std::string directory);
 
 /// Creates a directory with mode 0700, unless it exists.
 Result<void> make_private_directory(const std::string& path);
-/// Returns the content of a configuration or key file.
-Result<std::string> read_text_file(const std::string& path);
 
 /// Returns true if the user answers `question` with yes; nullopt without a terminal.
 std::optional<bool> ask_user(const std::string& question);

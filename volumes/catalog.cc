@@ -6,6 +6,7 @@
 #include "backup/archive/named_points.h"
 #include "base/timestamp.h"
 #include "cluster/election/cluster_record.h"
+#include "config/time_phrase.h"
 #include "server/roles/volume_files.h"
 
 namespace sluice::volumes {
@@ -100,7 +101,8 @@ Result<Settings> VolumeCatalog::choose_source(const std::string& name, unsigned 
     }
     from = fmt::format("{}/{}", from, last_used);
   }
-  std::string time = parse_timestamp_ms(at) ? at : "";
+  const Result<std::int64_t> at_ms = parse_fixed_time(at);
+  std::string time = at_ms.has_value() ? format_utc(*at_ms) : "";
   if (!at.empty()) {
     TRY_ASSIGN(const auto original, open_with_keys(from));
     TRY_ASSIGN(const backup::History history, backup::read_history(*original));

@@ -4,6 +4,7 @@
 
 #include <cstdlib>
 
+#include "base/input_file.h"
 #include "base/os.h"
 #include "net/bucket/signature.h"
 
@@ -16,8 +17,8 @@ std::string short_hash(const std::string& text) {
 }
 
 Result<std::string> read_config_text(const std::string& path) {
-  const auto text = read_file(real_file_system(), path, 1 << 20);
-  if (text.has_value()) return std::string(as_text(*text));
+  const auto text = read_text_file(path);
+  if (text.has_value()) return *text;
   return make_error(Errc::invalid_argument,
                     text.error().message + "; `sluice volumes install` writes that file");
 }

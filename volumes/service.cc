@@ -8,6 +8,7 @@
 #include <sstream>
 
 #include "api/alerter.h"
+#include "base/input_file.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "config/environment_file.h"
@@ -302,6 +303,7 @@ class MetricsOnly final : public net::HttpHandler {
 Result<void> serve_volumes(const VolumeServiceOptions& options) {
   const ServiceManager manager;
   TRY_ASSIGN(Signals signals, Signals::create());
+  refuse_input_from_pipes();
   VolumeHost host = options.host;
   host.config_file = std::filesystem::absolute(host.config_file);
   TRY_ASSIGN(const Config config, host.node_config("any", 1));

@@ -12,7 +12,7 @@
 #include "base/log.h"
 #include "base/os.h"
 #include "base/subprocess.h"
-#include "base/timestamp.h"
+#include "config/time_phrase.h"
 #include "fuse/mount/mount.h"
 #include "host/files.h"
 #include "host/protected_directory.h"
@@ -66,9 +66,9 @@ Result<Settings> settings_for(const Settings& options) {
   if (!from.empty()) TRY(check_volume_name(from.substr(0, slash)));
   if (slash != std::string::npos && !parse_integer<unsigned>(from.substr(slash + 1)))
     return wrong("the option `from` must be NAME or NAME/GENERATION");
-  if (const std::string at = option_of(options, "at");
-      !at.empty() && !parse_timestamp_ms(at) && !is_plain_name(at))
-    return wrong("the option `at` must be a named point, or a time such as 2026-12-24T10:00:00Z");
+  const std::string at = option_of(options, "at");
+  if (const auto at_ms = parse_fixed_time(at); !at.empty() && at_ms.has_error() && !is_plain_name(at))
+    return wrong("the option `at` must be a named point, or a time: " + at_ms.error().message);
   return settings;
 }
 
@@ -87,7 +87,7 @@ bool is_node_running(const std::string& directory) {
 
 std::string last_node_url(const VolumeHost& host, const std::string& name) {
   Config config;
-  const auto text = host::read_text_file(host.directory_of(name) + "/sluice.yml");
+  const auto text = read_text_file(host.directory_of(name) + "/sluice.yml");
   if (text.has_value()) load_yaml(*text, config);
   return net::unix_socket_of(config.listen).empty() ? "unix:" + host.socket_of(name) : config.listen;
 }
@@ -105,7 +105,8 @@ Result<std::unique_ptr<ContainerVolume>> ContainerVolume::create(const VolumeHos
                                                                  const Settings& options) {
   TRY(check_volume_name(name));
   TRY_ASSIGN(Settings settings, settings_for(options));
-  if (const std::string at = option_of(options, "at"); parse_timestamp_ms(at) > system_clock().wall_ms())
+  if (const auto at_ms = parse_fixed_time(option_of(options, "at"));
+      at_ms.has_value() && *at_ms > system_clock().wall_ms())
     return make_error(Errc::invalid_argument, "the option `at` is in the future");
   TRY(host.node_config(name, 1, std::move(settings)));
   TRY(real_file_system().make_directories(host.mountpoint_of(name)));

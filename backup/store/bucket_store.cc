@@ -4,6 +4,7 @@
 
 #include "backup/store/bucket_writer.h"
 #include "base/function_ref.h"
+#include "base/input_file.h"
 #include "base/os.h"
 #include "base/parallel.h"
 #include "net/bucket/signature.h"
@@ -190,14 +191,14 @@ Result<net::PartedUpload> object_headers(const Location& location) {
   }
   const std::string key_file = location.option("sse-customer-key-file");
   if (key_file.empty()) return headers;
-  const auto key = read_file(real_file_system(), key_file, kCustomerKeyBytes);
+  const auto key = read_input_file(key_file);
   if (key.has_error() || key->size() != kCustomerKeyBytes)
     return make_error(Errc::invalid_argument,
                       fmt::format("sse-customer-key-file must be a file of 32 random bytes: {}",
-                                  key.has_error() ? key.error().message : key_file + " is shorter"));
+                                  key.has_error() ? key.error().message : key_file + " has another size"));
   headers.part = {{sse + "-customer-algorithm", "AES256"},
-                  {sse + "-customer-key", net::base64(as_text(*key))},
-                  {sse + "-customer-key-md5", net::md5_base64(as_text(*key))}};
+                  {sse + "-customer-key", net::base64(*key)},
+                  {sse + "-customer-key-md5", net::md5_base64(*key)}};
   return headers;
 }
 

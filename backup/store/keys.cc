@@ -10,6 +10,7 @@
 #include <sstream>
 
 #include "base/check.h"
+#include "base/input_file.h"
 #include "base/os.h"
 #include "base/temp_file.h"
 #include "storage/types/ids.h"
@@ -18,7 +19,6 @@ namespace sluice::backup {
 namespace {
 
 constexpr std::string_view kKeyPrefix = "SLUICE-BACKUP-KEY-";
-constexpr std::size_t kMaxKeyFileBytes = 1u << 20;
 constexpr std::size_t kWordDigits = 16;
 
 const unsigned char* raw(ByteView bytes) {
@@ -68,9 +68,9 @@ Result<Keys> read_key_file(const std::string& path) {
   const auto wrong = [&path](const std::string& why) {
     return make_error(Errc::invalid_argument, "the backup key file " + path + " " + why);
   };
-  const auto content = read_file(real_file_system(), path, kMaxKeyFileBytes);
+  const auto content = read_text_file(path);
   if (content.has_error()) return wrong("cannot be read: " + content.error().message);
-  std::istringstream lines{std::string(as_text(*content))};
+  std::istringstream lines{*content};
   std::size_t number = 0;
   for (std::string line; std::getline(lines, line);) {
     ++number;
@@ -96,9 +96,9 @@ Result<std::uint64_t> generate_key(const std::string& path, KeyFile mode) {
   if (mode == KeyFile::extend) {
     TRY(read_key_file(path));
     TRY_ASSIGN(target, canonical_path(path));
-    TRY_ASSIGN(const Bytes earlier, read_file(real_file_system(), target, kMaxKeyFileBytes));
+    TRY_ASSIGN(const std::string earlier, read_text_file(target));
     if (::stat(target.c_str(), &former) != 0) return errno_error("stat " + target, errno);
-    content += as_text(earlier);
+    content += earlier;
   }
   TRY_ASSIGN(const std::string directory, canonical_path(parent_directory(target)));
   TRY_ASSIGN(TempFile file, TempFile::create(directory, ".sluice-key-"));

@@ -15,7 +15,7 @@ COPY --from=build /src/build/release/package/*.deb /
 FROM debian:12-slim AS installed
 COPY --from=package sluice_*.deb /tmp/
 RUN apt-get update \
-  && apt-get install -y --no-install-recommends /tmp/sluice_*.deb ca-certificates fuse3 sqlite3 \
+  && apt-get install -y --no-install-recommends /tmp/sluice_*.deb ca-certificates fuse3 sqlite3 tzdata \
   && mkdir /opt/sluice/bin && ln /usr/bin/sluice /opt/sluice/bin \
   && rm -rf /var/lib/apt/lists/* /tmp/sluice_*.deb
 

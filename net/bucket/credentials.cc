@@ -11,6 +11,7 @@
 #include <map>
 #include <sstream>
 
+#include "base/input_file.h"
 #include "base/os.h"
 #include "base/timestamp.h"
 #include "net/bucket/token_source.h"
@@ -24,7 +25,6 @@ namespace {
 constexpr std::int64_t kRenewEarlyMs = 5 * 60'000;
 constexpr std::int64_t kRereadMs = 60'000;
 constexpr std::int64_t kShortestRenewalMs = 1000;
-constexpr std::uint64_t kMaxCredentialFile = 1u << 20;
 /// Outside EC2, the address of the metadata service does not answer.
 constexpr auto kMetadataTimeout = std::chrono::seconds(1);
 
@@ -161,8 +161,8 @@ std::string environment_or(const char* name, std::string fallback) {
 }
 
 Result<std::string> read_trimmed(const std::string& path) {
-  TRY_ASSIGN(const Bytes content, read_file(real_file_system(), path, kMaxCredentialFile));
-  return boost::algorithm::trim_copy(std::string(as_text(content)));
+  TRY_ASSIGN(const std::string content, read_text_file(path));
+  return boost::algorithm::trim_copy(content);
 }
 
 Result<std::unique_ptr<CredentialProvider>> CredentialProvider::create(std::string region) {

@@ -105,6 +105,9 @@ function lagChart(nodes, intervalMs) {
 }
 
 // The user may paste the command into a shell, so it gets only names that need no quotes.
+// As "24 Dec 2026, 14:00:00 GMT+01:00", which `sluice undo` reads in any zone.
+const localTime = ms => new Date(ms).toLocaleString("en-GB", {day: "numeric", month: "short", year: "numeric", hour: "2-digit",
+                                                              minute: "2-digit", second: "2-digit", timeZoneName: "longOffset"});
 const isPlainName = name => /^\w[\w.-]*$/.test(name);
 let choice = null;  // {time_ms}, and the name if it is a named point
 
@@ -133,7 +136,7 @@ function showRestorePoints(status) {
   const label = (at, anchor, text) => svgElement("text", {x: at, y: 44, "text-anchor": anchor}, text);
   const chart = svgElement("svg", {viewBox: "0 0 1100 50", role: "img", "aria-label": "The times that can be restored"},
       svgElement("line", {x1: left, x2: right, y1: 18, y2: 18}), svgElement("rect", {x: left, y: 11, width: x(to) - left, height: 14, rx: 4}),
-      label(left, "start", `${new Date(from).toLocaleString()}, ${duration(status.time_ms - from)} ago`),
+      label(left, "start", `${localTime(from)}, ${duration(status.time_ms - from)} ago`),
       label(right, "end", backup.lag_ms < 5000 ? "now" : `the last ${duration(backup.lag_ms)} are not backed up`),
       ...points.map(point => svgElement("circle", {class: point.is_update ? "update" : "", cx: x(point.time_ms), cy: 18, r: 6},
                                          svgElement("title", {}, point.is_update ? point.label.textContent : point.name))),
@@ -145,7 +148,7 @@ function showRestorePoints(status) {
   byId("data").textContent = `${count(status.database_count, "database")} and ${count(status.file_count, "file")} · ` +
       (backup.stored_bytes ? `${size(backup.stored_bytes)} in the store · ` : "") +
       (backup.verified_ms ? `verified ${duration(Math.max(0, status.time_ms - backup.verified_ms))} ago` : "not verified yet");
-  byId("chosen").textContent = `To return everything to ${new Date(chosen.time_ms).toLocaleString()}, run this on the primary:`;
+  byId("chosen").textContent = `To return everything to ${localTime(chosen.time_ms)}, run this on the primary:`;
   const command = ["sluice undo", isPlainName(status.instance) && `--instance ${status.instance}`, chosen.name ?? new Date(chosen.time_ms).toISOString()].filter(Boolean).join(" ");
   if (byId("command").textContent !== command) byId("command").textContent = command;  // which would end a selection
 }

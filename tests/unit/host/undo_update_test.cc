@@ -126,7 +126,7 @@ TEST(UpdatePlan, NeverGoesBackToAnEarlierUpdate) {
 
 TEST(InstallCommand, HasNothingThatAShellWouldRun) {
   EXPECT_THAT(install_command({"gitea=1:1.2~rc+b1", "", "dpkg"}),
-              HasSubstr("gitea=1:1.2~rc+b1 && apt-mark hold gitea"));
+              HasSubstr("'gitea=1:1.2~rc+b1' && apt-mark hold gitea"));
   EXPECT_EQ(install_command({"gitea=1.2-1.el9", "", "rpm"}), "dnf downgrade gitea-1.2-1.el9");
   EXPECT_EQ(install_command({"-oDPkg::Pre-Invoke::=reboot", "", "dpkg"}), "");
   EXPECT_EQ(install_command({"gitea=1; reboot", "", "dpkg"}), "");
