@@ -1,5 +1,6 @@
 #include "api/missing_changes.h"
 
+#include "base/clock.h"
 #include "base/command_text.h"
 #include "base/log.h"
 #include "base/os.h"

@@ -2,6 +2,7 @@
 // environment, or would read differently than it looks, is refused.
 #pragma once
 
+#include <cstdint>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -10,7 +11,7 @@
 
 namespace sluice {
 
-enum class Dollar {
+enum class Dollar : std::uint8_t {
   expands,  ///< $NAME and ${NAME:-DEFAULT} use the variables of earlier lines, and $$ is a dollar sign
   is_text,  ///< as for systemd's EnvironmentFile=, because a password may have one. ${ is refused
 };

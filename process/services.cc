@@ -19,7 +19,7 @@ namespace {
 const std::string kPermitDirectory = "/run/sluice/may-run/";
 /// Has a file for each unit that check_start() has let start, until it finds that unit down and without a
 /// permit.
-const std::string kCheckedDirectory = "/run/sluice/checked/";
+constexpr const char* kCheckedDirectory = "/run/sluice/checked/";
 /// Has a file for each unit that was running when Sluice stopped it, until Sluice starts it again.
 const std::string kInterruptedDirectory = "/run/sluice/interrupted/";
 const std::string kSkippedDirectory = "/run/sluice/skipped/";
