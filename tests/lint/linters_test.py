@@ -13,7 +13,7 @@ PROJECT = """
 cmake_minimum_required(VERSION 3.25)
 project(small CXX)
 set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
-add_library(small base/old.cc tests/old_test.cc)
+add_library(small ${CMAKE_SOURCE_DIR}/base/old.cc ${CMAKE_SOURCE_DIR}/tests/old_test.cc)
 set_target_properties(small PROPERTIES UNITY_BUILD ON)
 add_custom_command(OUTPUT generated/proto/stream.pb.h generated/proto/history.pb.h COMMAND true)
 add_custom_target(headers DEPENDS generated/proto/stream.pb.h generated/proto/history.pb.h)
