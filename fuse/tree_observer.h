@@ -26,8 +26,6 @@ class TreeObserver {
   virtual ~TreeObserver() = default;
 
   virtual TreeAccess access() const { return TreeAccess::writable; }
-  /// False if no further file, directory or symbolic link can be replicated.
-  virtual bool has_space_for_entry() const { return true; }
   /// False if clients may not remove, rename or replace the ordinary file, directory or symbolic link `path`.
   virtual bool may_remove(const std::string& /*path*/) const { return true; }
   /// Called after anything at `path` may have appeared or disappeared.

@@ -8,6 +8,7 @@
 
 #include "api/alerter.h"
 #include "backup/store/keys.h"
+#include "backup/store/name_limits.h"
 #include "base/command_text.h"
 #include "config/environment_file.h"
 #include "config/mount_arguments.h"
@@ -20,9 +21,19 @@
 #include "process/service_user.h"
 #include "process/services.h"
 #include "process/settings_files.h"
+#include "storage/tree/name_limits.h"
 
 namespace sluice::host {
 namespace {
+
+/// I24: the node would refuse the directory, but only after the application has stopped.
+Result<void> check_names(const Config& config) {
+  storage::StoreOptions options;
+  options.local = config.local;
+  options.check_stored_name = backup::name_check(config.backup.locations);
+  return path_exists(config.mountpoint) ? storage::check_adopted_tree(config.mountpoint, options)
+                                        : Result<void>();
+}
 
 Error refusal(std::string message) {
   return make_error(Errc::invalid_argument, std::move(message));
@@ -290,6 +301,7 @@ Result<void> observe_plain_directory(Machine& machine, const ProtectArguments& a
     facts.free_bytes = disk.f_bavail * disk.f_frsize;
   TRY(machine.check_node(checked));
   TRY_ASSIGN(facts.has_backup, facts.backup_url.empty() ? false : machine.has_backup(checked));
+  TRY(check_names(config));
   TRY_ASSIGN(facts.survey, survey_directory(config.mountpoint, directory));
   facts.enforces_selinux =
       value_or(read_text_file(a.root + "/sys/fs/selinux/enforce"), "", "most machines have no SELinux")

@@ -12,6 +12,7 @@
 #include <thread>
 
 #include "api/alerter.h"
+#include "backup/store/name_limits.h"
 #include "base/log.h"
 #include "base/mounts.h"
 #include "cluster/lease/lease.h"
@@ -47,6 +48,7 @@
 #include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
+#include "storage/tree/name_limits.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/tree/rename_record.h"
 #include "storage/wal/write_stop.h"
@@ -273,6 +275,7 @@ Result<void> NodeImpl::open_store() {
   options.retention = retention(config_);
   options.refuses_sparse_databases = config_.volume;
   options.local = config_.local;
+  options.check_stored_name = backup::name_check(config_.backup.locations);
   options.keep_root_owner = config_.owner.has_value();
   options.keep_rollback_mode = config_.write_modes().serves_locks;
   const std::uint64_t segment = std::max(config_.log_segment_bytes, kSmallestSegment);

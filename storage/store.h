@@ -42,6 +42,8 @@ struct StoreOptions {
   /// Capture leaves out a database that is almost all holes. It needs memory for each page, so an untrusted
   /// client could otherwise exhaust it without writing anything.
   bool refuses_sparse_databases = false;
+  /// Fails for a database's name that a store of the backup cannot hold. May be empty.
+  std::function<Result<void>(std::string_view)> check_stored_name{};
 };
 
 /// The directory's layout is described in docs/internals/formats.md. Thread-safe.

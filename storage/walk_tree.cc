@@ -2,7 +2,7 @@
 
 #include <cerrno>
 
-#include "storage/types/database_name.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::storage {
 
@@ -25,7 +25,7 @@ Result<void> walk_tree(FileSystem& fs, const std::string& tree,
       const std::string path = prefix + entry.name;
       if (!entry.is_directory) {
         TRY(visit(path));
-      } else if (path.size() < kMaxDatabaseName) {
+      } else if (path.size() < kMaxManifestPath) {
         prefixes.push_back(path + "/");
       }
     }

@@ -10,7 +10,7 @@ namespace sluice::storage {
 bool is_out_of_reach(const Error& error);
 
 /// Calls `visit` with the relative path of every non-directory beneath `tree`. Skips directories that are out
-/// of reach or too deep to hold a database.
+/// of reach or too deep to be replicated.
 Result<void> walk_tree(FileSystem& fs, const std::string& tree,
                        FunctionRef<Result<void>(const std::string& path)> visit);
 

@@ -2,7 +2,9 @@
 // no store limits them.
 #pragma once
 
+#include <functional>
 #include <string_view>
+#include <vector>
 
 #include "backup/store/location.h"
 
@@ -13,5 +15,13 @@ namespace sluice::backup {
 ///   Errc::too_large         the path, or a part of it, is too long after escaping, or it is too deep
 ///   Errc::invalid_argument  the store refuses one of its characters or parts
 Result<void> check_fits(const Location& location, std::string_view database_name);
+
+/// Returns a function that applies check_fits() to all `locations`.
+inline std::function<Result<void>(std::string_view)> name_check(std::vector<Location> locations) {
+  return [all = std::move(locations)](std::string_view name) -> Result<void> {
+    for (const Location& location : all) TRY(check_fits(location, name));
+    return {};
+  };
+}
 
 }  // namespace sluice::backup

@@ -16,9 +16,11 @@
 #include "fuse/capture/renamed_databases.h"
 #include "fuse/capture/tailer.h"
 #include "fuse/files/kind.h"
+#include "fuse/name_refusal.h"
 #include "storage/capture/commit.h"
 #include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/manifest_file.h"
+#include "storage/tree/name_limits.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/tree/super_journal.h"
 
@@ -34,10 +36,6 @@ constexpr std::size_t kSyncEverything = 256;
 constexpr std::size_t kQuorumThreads = 256;
 /// The number of directories in which an UNLINK can wait for an open at the same time.
 constexpr std::size_t kOpenThreads = 64;
-
-bool is_too_long(std::string_view name) {
-  return storage::check_name_length(name).has_error();
-}
 
 bool may_begin_copy(const Op& open) {
   return open.file == FileKind::database && !open.write_access && !open.own && !open.unlinked;
@@ -151,7 +149,8 @@ class CaptureImpl final : public Capture, SideFileObserver {
   int may_open(const Op& op);
   bool bypasses_quorum(const Op& op);
   bool is_damaged(std::string_view path) EXCLUDES(mutex_);
-  std::optional<int> limit_name_length(const Op& op, FunctionRef<int()> perform);
+  Result<void> check_name(std::string_view name) const;
+  std::optional<int> limit_name(const Op& op, FunctionRef<int()> perform);
   std::vector<DatabasePtr> replaced_by(const Op& op, const std::vector<DatabasePtr>& moved,
                                        const DatabasePtr& source) EXCLUDES(mutex_);
   DatabasePtr owner_of_side_file(std::string_view path) EXCLUDES(mutex_);
@@ -228,7 +227,7 @@ Result<CaptureImpl::DatabasePtr> CaptureImpl::open_database(std::string_view nam
 // Operations on unlinked files are not captured.
 CaptureImpl::DatabasePtr CaptureImpl::database_of(const Op& op) {
   if (op.unlinked || !is_database_file(op.file)) return nullptr;
-  if (op.database.empty() || is_damaged(op.database) || is_too_long(op.database)) return nullptr;
+  if (op.database.empty() || is_damaged(op.database) || check_name(op.database).has_error()) return nullptr;
   if (DatabasePtr known = find(op.database)) return known;
   auto opened = open_database(op.database);
   if (opened.has_value()) return *opened;
@@ -253,7 +252,7 @@ Result<void> CaptureImpl::recover() {
   }
   TRY(for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
     const std::string& name = names[i];
-    if (const Result<void> fits = storage::check_name_length(name); fits.has_error()) {
+    if (const Result<void> fits = check_name(name); fits.has_error()) {
       context_.store.unreplicated().report(name, storage::Unreplicated::Cause::no_log, fits.error().message);
       return {};
     }
@@ -587,29 +586,26 @@ ThreadPool* CaptureImpl::pool_for(const Op& op) {
   return database != nullptr && database->pipeline().uses_quorum() ? quorum_pool_.get() : nullptr;
 }
 
-// A database whose name is too long cannot be created or changed, but it can be read, moved and removed.
-// Returns nullopt if all names are within the limit.
-std::optional<int> CaptureImpl::limit_name_length(const Op& op, FunctionRef<int()> perform) {
-  if (op.kind == OpKind::rename && op.file == FileKind::directory) {
-    for (const DatabasePtr& database : below(op.path))
-      if (is_too_long(std::string(op.new_path) + database->name().substr(op.path.size())))
-        return ENAMETOOLONG;
-  }
-  if (op.kind == OpKind::rename && op.file == FileKind::database && is_too_long(op.new_path))
-    return ENAMETOOLONG;
-  if (op.unlinked || !is_too_long(op.database)) return std::nullopt;
+// I24. A database that has a log keeps working, even if a store that was added since cannot hold its name.
+Result<void> CaptureImpl::check_name(std::string_view name) const {
+  if (name.empty() || context_.store.is_logged(std::string(name))) return {};
+  return storage::check_new_database(context_.store, name);
+}
+
+// A database whose name cannot be carried cannot be created or changed, but it can be read, moved and
+// removed. Returns nullopt for any other one.
+std::optional<int> CaptureImpl::limit_name(const Op& op, FunctionRef<int()> perform) {
+  const Result<void> carried = op.unlinked ? Result<void>() : check_name(op.database);
+  if (carried.has_value()) return std::nullopt;
   if (op.kind == OpKind::rename) return EXDEV;  // mv(1) then copies the file, which capture observes
-  if (op.write_access || op.kind == OpKind::truncate) {
-    LOG_WARN("{}: {}", op.database, storage::check_name_length(op.database).error().message);
-    return ENAMETOOLONG;
-  }
+  if (op.write_access || op.kind == OpKind::truncate) return refusal_of_name(carried);
   if (op.kind == OpKind::unlink && op.file == FileKind::database)
     context_.store.unreplicated().forget(op.database);
   return perform();
 }
 
 int CaptureImpl::run(const Op& op, FunctionRef<int()> perform) {
-  if (const auto rc = limit_name_length(op, perform)) return *rc;
+  if (const auto rc = limit_name(op, perform)) return *rc;
   const bool removes_database = op.kind == OpKind::unlink && op.file == FileKind::database;
   if (op.kind == OpKind::rename || removes_database) {
     MutexLock lock(rename_mutex_);
@@ -649,7 +645,7 @@ int CaptureImpl::checkpoint(std::string_view name) {
 
 bool CaptureImpl::adopt(const std::string& name) {
   const auto st = context_.store.stat(name);
-  if (!st || st->st_size == 0 || is_too_long(name)) return false;
+  if (!st || st->st_size == 0 || check_name(name).has_error()) return false;
   const auto database = open_database(name);
   if (database.has_error() || (*database)->reads_mount()) return false;
   const bool fits = (*database)->pipeline().adopt();

@@ -16,10 +16,6 @@ TreeAccess PrimaryTree::access() const {
 
 // ---- Names ----
 
-bool PrimaryTree::has_space_for_entry() const {
-  return options_.recorder == nullptr || options_.recorder->has_space();
-}
-
 void PrimaryTree::entry_changed(const std::string& path) {
   // The writer of a removed file must not delay a later database of that name.
   if (context_.writers.has_file(path) && !context_.store.stat(path)) context_.writers.unlinked(path);

@@ -28,7 +28,6 @@ class PrimaryTree final : public TreeObserver, public FileObserver {
   static int without_recording_move(FunctionRef<int()> rename);
 
   TreeAccess access() const override;
-  bool has_space_for_entry() const override;
   void entry_changed(const std::string& path) override;
   void entry_moved(const std::string& from, const std::string& to) override;
   void attributes_changed(const std::string& path) override;

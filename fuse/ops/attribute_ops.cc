@@ -64,7 +64,11 @@ void AttributeOps::set(Request request, InodeId id, const std::string& name,
     return node->shared ? p_.store->files().find(node->names->path).names : std::vector{node->names->path};
   };
   TreeChange change(p_, dispatcher_, request);
-  if (const std::vector<std::string> before = paths(); !before.empty()) change.will_change(before.front());
+  if (const std::vector<std::string> before = paths(); !before.empty()) {
+    if (const int refusal = value ? names_.check_new_name(before.front(), value->size()) : 0)
+      return request.error(refusal);
+    change.will_change(before.front());
+  }
   if (const int err = storage::change_attribute(fd.get(), name, value, flags)) return request.error(err);
   // See NamespaceOps::report_entry().
   for (std::vector<std::string> reported, now; (now = paths()) != reported; reported = now)

@@ -7,8 +7,8 @@
 #include "fuse/tree_quorum.h"
 #include "storage/sqlite/database_header.h"
 #include "storage/tree/content/file_table.h"
+#include "storage/tree/name_limits.h"
 #include "storage/tree/ordinary_files.h"
-#include "storage/types/database_name.h"
 
 namespace sluice::fuse {
 
@@ -47,7 +47,8 @@ void KindChanges::before_flush(Request request, InodeId id, HandleId handle, con
                               p_.tree.has_bytes(path) && !names_.fence().has_connections(node, true) &&
                               !names_.fence().has_connections_to(path + "-wal");
   if (!is_ordinary && !is_copied_over) return then(std::move(request));
-  const bool fits = storage::fits_in_pages(*p_.store, path) && storage::check_name_length(path).has_value();
+  const bool fits = storage::fits_in_pages(*p_.store, path) &&
+                    (p_.store->is_logged(path) || storage::check_new_database(*p_.store, path).has_value());
   if (is_ordinary && fits) {
     const auto adopt = [this, file = *node](Observer& observer, const Op&) {
       make_database(file, {});
@@ -76,17 +77,17 @@ void KindChanges::before_flush(Request request, InodeId id, HandleId handle, con
 }
 
 void KindChanges::before_release(const NodeView& node, const OpenFile& file) {
-  if (p_.store == nullptr || !node.linked || node.stale || node.opens != 1 || !is_database_file(node.kind))
-    return;
+  if (p_.store == nullptr || !node.linked || node.stale || node.opens != 1 || !is_observed(node.kind)) return;
   const std::string& path = node.names->path;
-  const std::string& database = node.names->database;
+  const std::string database =
+      node.kind == FileKind::super_journal ? storage::side_file_base(path) : node.names->database;
   const auto st = p_.store->is_logged(database) ? std::nullopt : p_.store->stat(path);
   if (!st || st->st_ino != node.backing_ino) return;
   const bool is_ordinary =
       node.kind == FileKind::database
           ? storage::is_ordinary_file(*p_.store, path) && names_.classify(path, *st) == FileKind::plain
-          : file.write_only && !names_.fence().has_connections_to(database) &&
-                !storage::fits_in_pages(*p_.store, database);
+          : (file.write_only || storage::is_ordinary_file(*p_.store, path)) &&
+                !names_.fence().has_connections_to(database) && !storage::fits_in_pages(*p_.store, database);
   if (!is_ordinary) return;
   const storage::FileVersion known = p_.store->files().find(path).version;
   const bool is_replica = p_.is_replica();  // it has refused all writes

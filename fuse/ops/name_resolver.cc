@@ -10,11 +10,13 @@
 #include "base/log.h"
 #include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
+#include "fuse/name_refusal.h"
 #include "fuse/ops/hard_links.h"
 #include "storage/replica/pending_file.h"
 #include "storage/store.h"
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest/manifest_format.h"
+#include "storage/tree/name_limits.h"
 #include "storage/tree/own_access.h"
 
 namespace sluice::fuse {
@@ -69,6 +71,9 @@ int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueF
   struct stat st{};
   const restart::Flight& flight = creation.flight;
   const bool existed = existed_before(flight, *path);
+  // A side file is not listed, and its database must stay writable.
+  const bool is_listed = !flight.begun_before() && kind_by_name(*path) == FileKind::plain;
+  if (const int refusal = is_listed ? check_new_name(*path) : 0) return refusal;
   const auto former = p_.nodes.child(creation.parent, creation.name);
   flight.begin(existed ? 1 : 0);
   int err = 0;
@@ -291,6 +296,10 @@ bool NameResolver::may_pair(const Request& caller, const std::string& path, cons
     if (p_.tree.stat(path + suffix, st) == 0 && !allows(moved, st)) return false;
   const auto side = moved != nullptr ? side_file(path) : std::nullopt;
   return !side || p_.tree.stat(std::string(side->base), st) != 0 || allows(&st, *moved);
+}
+
+int NameResolver::check_new_name(const std::string& path, std::size_t more_bytes) const {
+  return p_.store != nullptr ? refusal_of_name(storage::check_new_entry(*p_.store, path, more_bytes)) : 0;
 }
 
 bool NameResolver::existed_before(const restart::Flight& flight, const std::string& path) const {

@@ -87,6 +87,8 @@ class NameResolver {
   /// Capture reads such a pair with the node's rights, and publishes it with the database's owner and mode.
   /// `moved` is the file that a rename brings, or nullptr for a creation.
   bool may_pair(const Request& caller, const std::string& path, const struct stat* moved) const;
+  /// I24: 0, or the errno that refuses a new entry. See storage::check_new_entry().
+  int check_new_name(const std::string& path, std::size_t more_bytes = 0) const;
   /// True if `path` existed when the request first ran, which may have been before a hot restart.
   bool existed_before(const restart::Flight& flight, const std::string& path) const;
   /// True if the request removed or renamed `path` before a hot restart. flight.before(0) is the inode.

@@ -8,9 +8,11 @@
 
 #include "base/check.h"
 #include "fuse/files/kind.h"
+#include "fuse/name_refusal.h"
 #include "fuse/ops/hard_links.h"
 #include "fuse/ops/listing.h"
 #include "storage/tree/content/file_table.h"
+#include "storage/tree/name_limits.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::fuse {
@@ -143,7 +145,7 @@ void NamespaceOps::mknod(Request request, InodeId parent, const std::string& nam
 void NamespaceOps::mkdir(Request request, InodeId parent, const std::string& name, mode_t mode) {
   const Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(std::move(request), creation, TreeChange::Entry::replicated, [&](const std::string& path) {
-    if (!ObserverSwitch::Use(p_.observers)->tree().has_space_for_entry()) return ENOSPC;
+    if (const int refusal = names_.check_new_name(path)) return refusal;
     return confined::make_directory(p_.tree.locate(path), mode & 07777);
   });
 }
@@ -152,7 +154,7 @@ void NamespaceOps::symlink(Request request, const std::string& target, InodeId p
                            const std::string& name) {
   const Creation creation{parent, name, 0777, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(std::move(request), creation, TreeChange::Entry::replicated, [&](const std::string& path) {
-    if (!ObserverSwitch::Use(p_.observers)->tree().has_space_for_entry()) return ENOSPC;
+    if (const int refusal = names_.check_new_name(path, target.size())) return refusal;
     return confined::make_symlink(target, p_.tree.locate(path));
   });
 }
@@ -190,6 +192,7 @@ int NamespaceOps::link_now(const restart::Flight& flight, InodeId id, InodeId pa
     if (is_ordinary != open_nodes_.is_ordinary(FileKind::plain, from)) return EXDEV;
     if (is_ordinary && p_.is_replica()) return EROFS;
   }
+  if (const int refusal = flight.begun_before() ? 0 : names_.check_new_name(*path)) return refusal;
   const bool existed = names_.existed_before(flight, *path);
   flight.begin(existed ? 1 : 0);
   p_.nodes.share(id);
@@ -659,6 +662,7 @@ int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, st
   op.file = r.leaves_local && names_.detector().fits_in_pages(path)
                 ? FileKind::database
                 : names_.kind_of_child(r.parent, r.name, path, st);
+  if (const int refusal = check_new_names(path, new_path, op.file)) return refusal;
   const bool has_links = op.file == FileKind::plain && st.st_nlink > 1;
   if (has_links && !hard_links::allows_name(p_.tree, new_path)) return EPERM;
   if (hard_links::is_beside_linked_file(p_.tree, p_.nodes, new_path)) return EPERM;
@@ -671,6 +675,11 @@ int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, st
   r.kinds = static_cast<std::uint64_t>(op.file) | static_cast<std::uint64_t>(op.replaced_kind) << 8 |
             (op.replaces ? 1u << 16 : 0u);
   return 0;
+}
+
+int NamespaceOps::check_new_names(const std::string& from, const std::string& to, FileKind kind) const {
+  if (p_.store == nullptr) return 0;
+  return refusal_of_name(storage::check_rename(*p_.store, from, to, kind == FileKind::database));
 }
 
 int NamespaceOps::rename_now(const Renaming& r) {
@@ -700,6 +709,7 @@ int NamespaceOps::rename_now(const Renaming& r) {
   // See describe_rename(). Only the exclusive lock keeps new entries out of the directory.
   if (r.directory && p_.store != nullptr && storage::changes_locality_below(*p_.store, *from, *to))
     return EXDEV;
+  if (const int refusal = r.directory ? check_new_names(*from, *to, FileKind::directory) : 0) return refusal;
   const auto target = p_.hidden != nullptr ? p_.nodes.child(r.new_parent, r.new_name) : std::nullopt;
   const bool hide = needs_hidden_name(target) && (!source || target->id != source->id);
   note_rename(r);

@@ -51,6 +51,8 @@ class NamespaceOps : OpsBase {
   void reply_with_entry(TreeChange change, Request request, const EntryReply& reply);
   bool is_surely_plain(const std::string& path, const struct stat& st) const;
   int exchange_now(const restart::Flight& flight, const ChangedName& one, const ChangedName& other);
+  /// I24: 0, or the errno that refuses the rename.
+  int check_new_names(const std::string& from, const std::string& to, FileKind kind) const;
   int rename_now(const Renaming& r);
   void reclassify(const Renaming& r, const std::string& to);
   void note_rename(const Renaming& renaming);

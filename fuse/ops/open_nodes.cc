@@ -223,7 +223,10 @@ std::shared_ptr<const BackingFile> OpenNodes::make_backing(UniqueFd fd, bool wri
                                                            FileKind kind, bool is_new) const {
   CHECK(fd && (writable || !is_new));
   storage::FilePtr tracked;
-  if (node.linked && is_ordinary(kind, node.names->path)) {
+  // Once it exists, only its entry in the table tells a new file from what a former database has left.
+  const bool is_new_plain = is_new && kind == FileKind::plain && p_.store != nullptr &&
+                            !names_.detector().is_local(node.names->path);
+  if (node.linked && (is_new_plain || is_ordinary(kind, node.names->path))) {
     tracked = p_.store->files().track(node.names->path, node.backing_ino, is_new);
     if (tracked == nullptr) return nullptr;
     if (is_new && !p_.is_replica())

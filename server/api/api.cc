@@ -26,6 +26,7 @@
 #include "storage/tree/content/block_index.h"
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest/manifest_format.h"
+#include "storage/tree/name_limits.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {
@@ -155,9 +156,9 @@ void forget_damaged_content(storage::Store& store, NodeContents& contents,
 
 }  // namespace
 
-Result<void> check_import_name(const std::string& name) {
+Result<void> check_import_name(const storage::Store& store, const std::string& name) {
   TRY(storage::check_database_name(name));
-  TRY(storage::check_name_length(name));
+  if (!store.is_logged(name)) TRY(storage::check_new_database(store, name));
   for (const std::string_view suffix : {"-journal", "-wal", "-shm"}) {
     if (name.ends_with(suffix))
       return make_error(Errc::invalid_argument,
@@ -296,7 +297,7 @@ net::Route Api::route_admitted(const Endpoint& endpoint, const net::ServerReques
     return route;
   }
   if (endpoint.kind == RouteKind::upload) {  // before the client sends the file
-    if (const Result<void> valid = check_import_name(request.path[2]); valid.has_error())
+    if (const Result<void> valid = check_import_name(node_.store(), request.path[2]); valid.has_error())
       return {RouteKind::reply, net::error_response(valid.error())};
   }
   const auto handle = [this, &endpoint, grant, role](const net::ServerRequest& complete) {
@@ -798,7 +799,7 @@ Api::Response Api::branch(const Call& call) {
     return make_error(Errc::invalid_argument,
                       "'" + timestamp + "' is not a past time such as 2026-12-24T10:00:00Z");
   TRY(storage::check_database_name(source));
-  TRY(check_import_name(name));
+  TRY(check_import_name(store, name));
   TRY(storage::check_name_is_free(store, name));  // before the copy, which can take long
   if (store.find(source) != nullptr || (!time_ms && store.is_damaged(source))) TRY(captured_database(call));
   TRY_ASSIGN(const DatabaseCopy copy,

@@ -5,6 +5,7 @@
 #include "base/log.h"
 #include "storage/forwarded_commits/acting_user.h"
 #include "storage/sqlite/journal.h"
+#include "storage/tree/name_limits.h"
 #include "storage/wal/live_files.h"
 
 namespace sluice::storage {
@@ -77,7 +78,7 @@ Result<void> write_first_commit(const Store& store, MountAccess& access, const s
   constexpr int kReadersWaitMs = 1000;
   if (!valid_page_size(creation.page_size) || image.size() == 0 || image.size() % creation.page_size != 0)
     return make_error(Errc::corrupt, name + ": the new database does not consist of whole pages");
-  TRY(check_name_length(name));
+  TRY(check_new_database(store, name));
   TRY(open_as_creator(store, access, name, creation));
   TRY_ASSIGN(const auto files, LiveFiles::open(access, name));
   TRY(files->write_as_client());

@@ -29,12 +29,6 @@ bool may_be_encrypted_database(ByteView head, std::uint64_t file_size) {
   return file_size % kHeadSize == 0 && looks_encrypted(head);
 }
 
-bool has_database_extension(std::string_view path) {
-  constexpr std::array<std::string_view, 5> kExtensions = {".db", ".db3", ".sqlite", ".sqlite3",
-                                                           ".sqlcipher"};
-  return std::ranges::any_of(kExtensions, [path](std::string_view one) { return path.ends_with(one); });
-}
-
 Result<DatabaseFormat> describe_database(ByteView head, std::uint64_t file_size,
                                          std::uint32_t known_page_size) {
   DatabaseFormat format;

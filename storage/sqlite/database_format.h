@@ -19,8 +19,6 @@ inline constexpr std::size_t kHeadSize = 512;
 bool looks_encrypted(ByteView head);
 /// True if the file also consists of whole pages. Only its name or its use can show that it is a database.
 bool may_be_encrypted_database(ByteView head, std::uint64_t file_size);
-/// True for the extensions that applications commonly give to SQLite databases.
-bool has_database_extension(std::string_view path);
 
 enum class Journaling {
   unknown,  ///< the header is encrypted

@@ -151,6 +151,10 @@ Result<bool> journal_has_content(const File& journal) {
   return n == 1 && first[0] != std::byte{0};
 }
 
+bool has_journal_magic(ByteView head) {
+  return head.size() >= kJournalMagic.size() && is_magic(head);
+}
+
 Result<std::uint32_t> journal_page_size(const File& journal) {
   std::array<std::byte, kJournalHeaderSize> bytes{};
   TRY(journal.read_at(0, bytes));

@@ -32,6 +32,8 @@ struct JournalSummary {
 
 /// True for a journal that SQLite would consider for playback: at least one byte and the first byte not zero.
 Result<bool> journal_has_content(const File& journal);
+/// True if `head` begins like a complete journal header.
+bool has_journal_magic(ByteView head);
 
 /// The page size in the first header, even if that is not synced yet; 0 if the journal has ended.
 Result<std::uint32_t> journal_page_size(const File& journal);

@@ -179,6 +179,12 @@ void poison_header(std::byte* index) {
   store_header(index, header);
 }
 
+bool has_wal_index_version(ByteView head) {
+  std::uint32_t version = 0;
+  std::memcpy(&version, head.first(sizeof version).data(), sizeof version);
+  return version == kWalIndexVersion || version == kPoisonedVersion;
+}
+
 CheckpointInfo read_checkpoint_info(const std::byte* index) {
   CheckpointInfo info;
   info.backfilled = load_backfilled(index);

@@ -66,6 +66,8 @@ enum class HeaderState {
 /// Reads copy [0], barrier, copy [1]; tries a bounded number of times for equal copies.
 /// Does not look at the version: compare it with kWalIndexVersion before believing the rest.
 HeaderState read_header(const std::byte* index, WalIndexHeader& out);
+/// True if `head`, of at least four bytes, begins with SQLite's version or with that of poison_header().
+bool has_wal_index_version(ByteView head);
 CheckpointInfo read_checkpoint_info(const std::byte* index);
 /// Sets version, is_init and checksum, then stores copy [1], a full barrier and copy [0], like
 /// walIndexWriteHdr. The caller must hold the WRITE lock and have incremented `change`. A reader that sees

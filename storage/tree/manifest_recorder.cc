@@ -12,28 +12,33 @@
 #include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/local_patterns.h"
 #include "storage/tree/manifest/manifest_file.h"
+#include "storage/tree/name_limits.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::storage {
 namespace {
 
-/// Renames can lengthen many paths at once, and replicas reject a manifest over the limit. Once one entry is
-/// dropped, so are all later additions, which include the content of a dropped directory.
-void drop_excess_entries(const Manifest& manifest, ManifestEntries& changes) {
-  std::size_t bytes = manifest.size_bytes();
+/// Replicas reject a manifest over the limit. The mount refuses names long before that (I24), but the tree
+/// can also change while no node runs. Once one entry is dropped, so are all later additions, which include
+/// the content of a dropped directory.
+void drop_excess_entries(const Store& store, ManifestEntries& changes) {
+  std::size_t bytes = store.manifest().size_bytes();
+  std::string first;
   const std::size_t dropped = std::erase_if(changes, [&](const auto& change) {
-    const ManifestEntry old = manifest.find(change.first);
+    const ManifestEntry old = store.manifest().find(change.first);
     if (old.type != EntryType::absent && change.second.target.size() <= old.target.size() &&
         change.second.attributes.size() <= old.attributes.size())
       return false;
     bytes += encoded_entry_bytes(change.first, change.second);
-    return bytes > kMaxManifestBytes / 4 * 3;
+    if (bytes <= kMaxManifestBytes / 4 * 3) return false;
+    if (first.empty()) first = change.first;
+    return true;
   });
   if (dropped != 0)
-    LOG_ERROR(
-        "the manifest is full, so the metadata of {} paths is not replicated; remove files, directories or "
-        "links and restart the node",
-        dropped);
+    store.files().report(
+        first, {fmt::format("it is one of {} paths that are not replicated, because the list of files "
+                            "is full; remove files, and restart the node",
+                            dropped)});
 }
 
 /// The renames that a lagging replica or backup may still need. Dropping any takes a complete update, so the
@@ -135,7 +140,7 @@ void ManifestRecorder::record_renames(Renames renames) const {
     }
     number_files(update.entries, update.version.sequence);
     update.entries = manifest.difference(update);
-    drop_excess_entries(manifest, update.entries);
+    drop_excess_entries(store_, update.entries);
 
     const std::int64_t oldest_ms = store_.clock().wall_ms() - store_.options().retention.max_age_ms;
     if (auto kept = trim(*manifest.renames(), oldest_ms)) {
@@ -387,7 +392,7 @@ void ManifestRecorder::record_locked(const std::vector<std::string>& paths, Dept
   const ManifestVersion before = manifest.version();
   number_files(update.entries, before.sequence + 1);
   update.entries = manifest.difference(update);
-  drop_excess_entries(manifest, update.entries);
+  drop_excess_entries(store_, update.entries);
   for (const auto& [path, entry] : update.entries) {
     if (entry.type == EntryType::database) continue;
     keep_former_entries(manifest, path, update);
@@ -445,8 +450,13 @@ void ManifestRecorder::scan(const std::string& path, Depth depth, ManifestEntrie
 }
 
 Result<ManifestEntry> ManifestRecorder::describe(const std::string& path) const {
-  if (path.size() > kMaxManifestPath) return make_error(Errc::too_large, "the path is too long");
   TRY_ASSIGN(ManifestEntry entry, describe_file(store_, path));
+  // I24: the mount refuses such a path, but an earlier version or another program can have made it.
+  if (const Result<void> carried = check_carried({path}, store_.options());
+      carried.has_error() && entry.type != EntryType::absent && !store_.options().local.matches(path)) {
+    store_.files().report(path, {"it is not replicated: " + carried.error().message});
+    return ManifestEntry{};
+  }
   if (entry.type == EntryType::database && is_replicated(store_, path)) {
     store_.files().forget(path);
     return entry;

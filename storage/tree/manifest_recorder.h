@@ -19,8 +19,6 @@ class ManifestRecorder {
  public:
   ManifestRecorder(Store& store, Epoch epoch) : store_(store), epoch_(epoch) {}
 
-  /// False if clients must not create more files, directories or links. The remaining space is for databases.
-  bool has_space() const { return store_.manifest().size_bytes() < kMaxManifestBytes / 2; }
   /// Call after `path` was created, removed or replaced. Includes everything below it; "" is the whole tree.
   void record_subtree(const std::string& path) const { record({path}, Depth::subtree); }
   /// The same for several paths, in one update.

@@ -12,6 +12,7 @@
 #include "storage/sqlite/journal.h"
 #include "storage/sqlite/sparse_file.h"
 #include "storage/sqlite/wal_format.h"
+#include "storage/sqlite/wal_index.h"
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/content/overwrite_marks.h"
 #include "storage/tree/decisions.h"
@@ -58,12 +59,24 @@ bool has_database(const Store& store, const std::string& name) {
   return database != nullptr ? !database->deleted() : store.is_damaged(name);
 }
 
-/// True if SQLite may be using `path`, so that `path`-wal and the like are its side files.
+/// True if SQLite may be using the file `path`, so that `path`-wal and the like are its side files.
 bool may_have_side_files(const Store& store, const std::string& path) {
-  if (sqlite::has_database_extension(path) || store.find(path) != nullptr || store.is_damaged(path))
-    return true;
+  if (has_database(store, path)) return true;
   const auto head = read_head(store, path);
-  return head && (all_zero(head->bytes) || sqlite::looks_like_database(head->bytes));
+  return head &&
+         (store.find(path) != nullptr || all_zero(head->bytes) || sqlite::looks_like_database(head->bytes));
+}
+
+/// False if SQLite cannot have written `head` to a side file with this name. It writes some headers last.
+bool may_be_side_file(const std::string& path, ByteView head) {
+  constexpr std::size_t kMagicSize = sizeof(std::uint32_t);
+  if (all_zero(head.first(std::min(head.size(), kMagicSize)))) return true;
+  const bool is_index = path.ends_with("-shm");
+  if (head.size() < kMagicSize) return is_index;  // the first connection cuts it to three bytes
+  const auto magic = load_be<std::uint32_t>(head.data());
+  if (is_index) return sqlite::has_wal_index_version(head);
+  if (path.ends_with("-wal")) return magic == sqlite::kWalMagicLittle || magic == sqlite::kWalMagicBig;
+  return path.ends_with("-journal") ? sqlite::has_journal_magic(head) : as_text(head).starts_with('/');
 }
 
 /// True if `path` has been replicating as an ordinary file. It does so until a change log takes over.
@@ -489,8 +502,13 @@ bool can_move_whole(const Store& store, const DirectoryMove& move) {
 bool is_ordinary_name(const Store& store, const std::string& path) {
   if (is_local(store, path)) return false;
   const std::string base = side_file_base(path);
-  if (base.empty() || !may_have_side_files(store, base)) return true;
-  return !has_database(store, base) && is_known_file(store, path);
+  if (base.empty()) return true;
+  if (has_database(store, base)) return false;
+  if (is_known_file(store, path)) return true;
+  // Without a logged database, it can only belong to a first transaction or to a database that has gone.
+  const auto head = read_head(store, path);
+  if (head && !may_be_side_file(path, head->bytes)) return true;
+  return !may_have_side_files(store, base) && !(head && store.find(base) != nullptr);
 }
 
 bool is_ordinary_file(const Store& store, const std::string& path) {
