@@ -29,6 +29,8 @@ class SideFileObserver {
 
   // ---- For lookups, listings and opens ----
 
+  /// I23: true if a program that bypasses the mount has changed the database. May read all of its pages.
+  virtual bool has_foreign_change(std::string_view /*database*/) { return false; }
   /// True if a client's lookup must not find the database's -wal (see WalKeeper).
   virtual bool hides_wal(std::string_view /*database*/) { return false; }
   /// True if listings omit the database's -wal and -shm while no client uses them, because the node keeps

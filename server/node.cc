@@ -92,6 +92,13 @@ void warn_about_plain_text(const Config& config) {
              config.secrets.has_tokens() ? "the token and the data" : "the data");
 }
 
+/// I23. Fails while an outside SQLite has one of the files open.
+Result<void> guard_databases(storage::Store& store) {
+  for (const auto& database : store.list())
+    if (!database->deleted()) TRY(store.guard().hold(database->name()));
+  return {};
+}
+
 /// Also true without TLS.
 bool has_member_certificate(const net::Credentials& credentials) {
   return !credentials.tls || may_be_member(credentials.tls->certificate());
@@ -191,6 +198,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   bool is_primary() const;
   void schedule_maintenance();
   void maintain();
+  void check_backing_files();
   void hand_over();
   bool has_only_copy_of_changes() const;
   void await_lease_for_last_uploads();
@@ -317,6 +325,8 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     remains_primary_ = inherited_lease_.has_value();
   }
   TRY(fence_orphans());
+  store_->guard().start(descriptors_);
+  if (store_->manifest().empty()) TRY(storage::check_adopted_tree(store_->fs_dir(), store_->options()));
   if (!is_hot_restart_) TRY(storage::delete_replaced_databases(*store_));
   TRY_ASSIGN(const std::vector<std::string> undecided_files, storage::adopt_files(*store_, is_hot_restart_));
   TRY(storage::recover_renames(*store_));
@@ -330,6 +340,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     TRY(recover_from_backup(keep_waiting));
   TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, refused));
   const Role role = plan.role;
+  TRY(guard_databases(*store_));
   observe_store();
   files_ = std::make_unique<NodeFiles>(file_sources());
   parts_ = std::make_unique<NodeParts>(NodeParts{config_, sync_, hostname_, *secrets_, descriptors_, *store_,
@@ -597,9 +608,29 @@ void NodeImpl::maintain() {
     maintain_databases(*store_, is_primary() ? Checkpoint::if_due : Checkpoint::none);
     roles_->now()->observer().side_files().discard_expired_wals();
   }
+  check_backing_files();
   fence_->sweep();   // clean up after orphans that have exited
   ::malloc_trim(0);  // return memory freed by idle databases to the system
   schedule_maintenance();
+}
+
+// I23. A capture checks its database too, but an idle one and a replica have none.
+void NodeImpl::check_backing_files() {
+  const std::shared_ptr<PrimaryRole> primary = roles_->primary();
+  for (const auto& database : store_->list()) {
+    const std::string& name = database->name();
+    if (stopping_ || !store_->guard().is_suspect(name)) continue;
+    if (primary != nullptr) {
+      ignore_error(primary->capture().capture_now(name), "a database that stops reports that itself");
+      continue;
+    }
+    // The suspicion stays if the pages are wrong, so that a promotion before their repair finds it.
+    VerifyOptions options;
+    options.cancelled = [this] { return stopping_.load(); };
+    const auto report = verify_database(*database, options);
+    if (report.has_error()) continue;
+    report->ok() ? store_->guard().clear_suspicion(name) : roles_->now()->scrub_found(name, *report);
+  }
 }
 
 bool NodeImpl::is_primary() const {

@@ -2,6 +2,7 @@
 // change sets.
 #pragma once
 
+#include <algorithm>
 #include <atomic>
 #include <memory>
 #include <optional>
@@ -22,6 +23,7 @@
 namespace sluice::storage {
 
 class Database;
+struct CommitInput;
 
 /// Receives events on the threads that change a database. Callbacks must return quickly and must not block.
 class DatabaseObserver {
@@ -44,6 +46,8 @@ class PageSource {
   /// Errc::busy if an open rollback transaction has overwritten the page and its old content is unavailable;
   /// retry after the transaction ends.
   virtual Result<void> read_page(Pgno pgno, ByteSpan out) = 0;
+  /// I23: fails if `input` may build on another program's change of the files. Requires the commit lock.
+  virtual Result<void> check_files(const CommitInput& /*input*/) { return {}; }
 };
 
 /// The committed changes that capture passes to Database::commit.

@@ -18,6 +18,7 @@ enum class Marker {
   rename,            ///< for the name "": the two paths of a primary's rename that is not logged yet
   client_journal,    ///< the journal is a replica client's, whose writes never reached the database file
   missing,           ///< for the name "": the list of recovery/missing_databases.h
+  foreign_change,    ///< another program has changed the backing files of a running primary (I23)
 };
 
 /// One file per kind and database, named "<kind>-<escaped database name>". Thread-safe, but callers serialize

@@ -14,6 +14,8 @@
 
 namespace sluice::storage {
 
+class BackingGuard;
+
 enum class FileUse { closed, open, unknown };
 
 /// Paths are relative to the mount ("tenants/42.db"). Thread-safe. All calls except open_backing() may issue
@@ -106,6 +108,8 @@ class MountAccess {
   virtual bool shows_pending_file(const std::string& /*name*/) const { return false; }
   /// The store that keeps descriptors from open(), and their locks, across a hot restart; or nullptr.
   virtual DescriptorStore* descriptors() { return nullptr; }
+  /// The guard of the backing files, or nullptr.
+  virtual BackingGuard* guard() { return nullptr; }
   /// Absolute path of `path` in the backing tree.
   virtual std::string backing_path(const std::string& path) const = 0;
   /// True if -wal and -shm use FUSE passthrough, so clients map the page cache of the backing files.

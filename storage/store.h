@@ -2,6 +2,7 @@
 #pragma once
 
 #include <atomic>
+#include <functional>
 #include <map>
 #include <memory>
 #include <optional>
@@ -10,6 +11,7 @@
 
 #include "base/mutex.h"
 #include "base/name_locks.h"
+#include "storage/backing_guard.h"
 #include "storage/database.h"
 #include "storage/epoch_store.h"
 #include "storage/marker_store.h"
@@ -71,6 +73,7 @@ class Store {
   Unreplicated& unreplicated() { return unreplicated_; }
   DeltaCache& deltas() const { return *options_.database.deltas; }
   FileTable& files() const { return *files_; }
+  BackingGuard& guard() const { return guard_; }
 
   /// True if the machine has rebooted since recovery last completed, so unsynced writes may be lost.
   bool machine_restarted() const { return machine_restarted_; }
@@ -151,6 +154,7 @@ class Store {
   Clock& clock_;
   const StoreOptions options_;
   const MarkerStore markers_;
+  mutable BackingGuard guard_{fs_, fs_dir()};
   Unreplicated unreplicated_;
   std::unique_ptr<FileTable> files_;
   std::atomic<NodeId> node_id_{NodeId(0)};

@@ -51,6 +51,9 @@ class CaptureImpl final : public Capture, SideFileObserver {
             [this](const auto& database, Timer timer) { timer_due(database, timer); }) {
     (void)confined::open(store.fs().locate(store.data_dir()), O_RDONLY | O_DIRECTORY, 0, file_system_);
     context_.publish_files = [this] { tree_.publish_for_commit(); };
+    context_.on_foreign_change = [this](const std::string& name, storage::ForeignChange change) {
+      open_pool_.post([this, name, change] { follow_foreign_change(name, change); });
+    };
     if (options_.quorum == nullptr) return;
     quorum_pool_ = std::make_unique<ThreadPool>("commit", kQuorumThreads);
     const bool waits_at_sync = options_.is_only_writer || !options_.holds_all_commits;
@@ -109,6 +112,14 @@ class CaptureImpl final : public Capture, SideFileObserver {
            !database->pipeline().database().deleted() && database->leftover_wal().has_own_frames();
   }
   int checkpoint(std::string_view name) override;
+  bool roll_back(std::string_view name) override {
+    const DatabasePtr database = find(name);
+    return database != nullptr && value_or(database->roll_back_hot_journal(), false, "the journal stays");
+  }
+  bool has_foreign_change(std::string_view name) override {
+    const DatabasePtr database = find(name);
+    return database != nullptr && database->pipeline().check_backing_files().has_error();
+  }
   void discard_expired_wals() override {
     for (const DatabasePtr& database : list()) database->leftover_wal().discard_if_expired();
   }
@@ -160,6 +171,7 @@ class CaptureImpl final : public Capture, SideFileObserver {
   Result<void> place_branch(const std::string& source, const std::string& name, const std::string& file);
   Result<void> check_leading() EXCLUDES(mutex_);
   Result<void> begin_serving(const std::string& name, std::string_view reason);
+  void follow_foreign_change(const std::string& name, storage::ForeignChange change);
   void disappeared(const DatabasePtr& database);
   void appeared(const std::string& path);
   int remove_super_journal(const Op& op, FunctionRef<int()> perform);
@@ -329,6 +341,7 @@ void CaptureImpl::finish() {
 
 void CaptureImpl::stop() {
   finish();
+  open_pool_.stop();              // hand_over() leaves it running
   decltype(databases_) released;  // their destructors take the commit locks, which precede mutex_
   MutexLock lock(mutex_);
   released.swap(databases_);
@@ -402,6 +415,7 @@ Result<void> CaptureImpl::capture_now(const std::string& name) {
       return make_error(Errc::unavailable, "this node is stepping down as the primary; try again");
     return make_error(Errc::not_found, "no database " + name);
   }
+  TRY(database->pipeline().check_backing_files());
   database->capture_deferred(CapturedDatabase::Caller::position);
   return database->scheduler().capture_and_sync();
 }
@@ -674,6 +688,12 @@ int CaptureImpl::may_open(const Op& op) {
     LOG_WARN("{}: refused, because commits in this file cannot be replicated (sync)", op.path);
     return EIO;
   }
+  // I23. The first connection would take a WAL that has been removed or cut for an empty one.
+  const bool may_be_foreign =
+      op.file == FileKind::wal
+          ? database != nullptr && database->pipeline().may_have_lost_wal()
+          : op.file == FileKind::database && context_.store.guard().is_suspect(std::string(op.path));
+  if (may_be_foreign && !op.own && has_foreign_change(op.database)) return EIO;
   if (database != nullptr && op.file == FileKind::wal) database->wal_keeper().reveal();
   if (database != nullptr && op.parked && may_begin_copy(op) && database->leftover_wal().affects_copy())
     database->leftover_wal().prepare_copy();
@@ -782,7 +802,8 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   auto moves = moves_of(op, sources);
   RenamedDatabases renamed(context_, from, to,
                            moves.has_value() ? *moves : std::vector<RenamedDatabases::Move>());
-  Result<void> begun = op.file == FileKind::database ? source->roll_back_hot_journal() : Result<void>();
+  const Result<bool> rolled_back = op.file == FileKind::database ? source->roll_back_hot_journal() : false;
+  Result<void> begun = rolled_back.has_error() ? rolled_back.error() : Result<void>();
   if (begun.has_value()) begun = moves.has_value() ? renamed.begin(find(to)) : moves.error();
   if (begun.has_error()) {
     LOG_WARN("cannot rename {} to {}: {}", from, to, begun.error().message);
@@ -847,6 +868,20 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     options_.recorder->record_move(from, to);
   if (receiver != nullptr) appeared(receiver->name());
   return 0;
+}
+
+// I23. A stopped database alone would not keep clients from committing, because their WAL can bypass the
+// node.
+void CaptureImpl::follow_foreign_change(const std::string& name, storage::ForeignChange change) {
+  storage::MountAccess* const access = context_.access.load();
+  const DatabasePtr database = find(name);
+  if (access == nullptr || database == nullptr) return;
+  if (change == storage::ForeignChange::harmless) return access->invalidate(name, 0, 0);
+  const auto stop = [&]() -> Result<void> {
+    database->pipeline().stop_after_foreign_change();
+    return {};
+  };
+  ignore_error(access->supersede(name, stop), "`stop` cannot fail");
 }
 
 void CaptureImpl::disappeared(const DatabasePtr& database) {

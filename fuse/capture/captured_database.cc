@@ -381,6 +381,7 @@ void CapturedDatabase::release_mount_files() {
 }
 
 Result<void> CapturedDatabase::close() {
+  TRY(pipeline_->check_backing_files());
   TRY(pipeline_->check_health());
   TRY(database_.sync());
   return database_.maintain(context_.store.options().retention, storage::Database::Checkpoint::now);

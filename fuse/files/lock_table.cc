@@ -9,6 +9,7 @@
 
 #include "base/confined.h"
 #include "base/log.h"
+#include "storage/backing_guard.h"
 #include "storage/sqlite/wal_index.h"
 
 namespace sluice::fuse {
@@ -31,6 +32,32 @@ void unlock_whole_file(int file) {
 bool covers(const struct flock& lock, std::uint64_t offset) {
   const auto byte = static_cast<off_t>(offset);
   return lock.l_start <= byte && (lock.l_len == 0 || byte - lock.l_start < lock.l_len);
+}
+
+// The node's guard has locked a byte that SQLite's locks include, so the clients' locks leave it out.
+int test_around_guard(int file, struct flock& lock) {
+  for (struct flock part : storage::around_guard_bytes(lock)) {
+    if (::fcntl(file, F_OFD_GETLK, &part) != 0) return errno;
+    if (part.l_type == F_UNLCK) continue;
+    lock = part;
+    return 0;
+  }
+  lock.l_type = F_UNLCK;
+  return 0;
+}
+
+// A lock in two parts must not be granted by half. Only the table locks bytes of the upper part, so that one
+// cannot fail after the test.
+int set_around_guard(int file, const struct flock& lock) {
+  std::vector<struct flock> parts = storage::around_guard_bytes(lock);
+  if (parts.empty()) return ENOLCK;
+  if (struct flock upper = parts.back(); parts.size() > 1 && lock.l_type != F_UNLCK) {
+    if (const int err = test_around_guard(file, upper)) return err;
+    if (upper.l_type != F_UNLCK) return EAGAIN;
+  }
+  for (struct flock& part : parts)
+    if (::fcntl(file, F_OFD_SETLK, &part) != 0) return errno;
+  return 0;
 }
 
 UniqueFd open_again(int file) {
@@ -88,7 +115,7 @@ int LockTable::set(const Owner& owner, HandleId handle, int file, struct flock l
   const auto it = entries_.find(owner);
   if (it == entries_.end()) return 0;
   lock.l_pid = 0;
-  if (::fcntl(it->second.file.get(), F_OFD_SETLK, &lock) != 0) return errno;
+  if (const int err = set_around_guard(it->second.file.get(), lock)) return err;
   const bool is_whole_file = lock.l_start == 0 && lock.l_len == 0;
   if (lock.l_type != F_UNLCK || is_whole_file) it->second.may_hold_locks = lock.l_type != F_UNLCK;
   for (std::size_t mark = 0; mark < it->second.read_marks.size(); ++mark)
@@ -148,7 +175,8 @@ int LockTable::test(const Owner& owner, int file, struct flock& lock) {
   MutexLock guard(mutex_);
   const auto it = entries_.find(owner);
   lock.l_pid = 0;
-  if (::fcntl(it != entries_.end() ? it->second.file.get() : file, F_OFD_GETLK, &lock) != 0) return errno;
+  if (const int err = test_around_guard(it != entries_.end() ? it->second.file.get() : file, lock))
+    return err;
   lock.l_pid = 0;
   return 0;
 }

@@ -54,6 +54,7 @@ class ClientLocks : public storage::MountAccess {
   bool passthrough() const override { return path_ == IoPath::native; }
   bool is_same_file(std::uint64_t shown, std::uint64_t inode) const override;
   DescriptorStore* descriptors() override { return descriptors_; }
+  storage::BackingGuard* guard() override { return p_.guard(); }
 
  private:
   Result<UniqueFd> open_mount_point() const;

@@ -12,6 +12,7 @@
 #include "base/os.h"
 #include "fuse/files/kind.h"
 #include "fuse/ops/name_resolver.h"
+#include "storage/backing_guard.h"
 #include "storage/sqlite/wal_index.h"
 
 namespace sluice::fuse {
@@ -359,7 +360,8 @@ bool ConnectionFence::has_fenced_file(pid_t thread_id, const std::string& path) 
 }
 
 bool ConnectionFence::lacks_exclusive_lock(const std::string& database) {
-  return revoker_.find_lock(database, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize) == F_UNLCK;
+  return revoker_.find_lock(database, F_RDLCK, sqlite::kSharedFirst, storage::kUnguardedSharedSize) ==
+         F_UNLCK;
 }
 
 // Every process that has mapped the wal-index holds a shared lock on the DMS byte. SQLite shrinks the file

@@ -94,7 +94,6 @@ void FileOps::create(Request request, InodeId parent, const std::string& name, m
     op.file = names_.kind_by_name(path);
     if (open_nodes_.is_ordinary(op.file, path)) {
       const ObserverSwitch::Use observer(p_.observers);
-      if (!observer->tree().has_space_for_entry()) return request.error(ENOSPC);
       if (observer->tree().access() == TreeAccess::read_only && !may_be_sqlite_open(flags))
         return request.error(EROFS);
     }
@@ -338,6 +337,11 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
   if (node->shown_counter != 0 && (pending == nullptr || !pending->has_written(0, 1)))
     sqlite::show_change_counter(node->file->fd.get(), node->shown_counter, offset, buffer.first(done));
   if (fence_.is_stale(id) && !fence_.is_intact(*node)) return request.error(ESTALE);
+  // I23. After the read, because the change can come at any moment.
+  if (node->kind == FileKind::database && p_.store != nullptr &&
+      p_.store->guard().is_written(node->file->fd.get()) &&
+      ObserverSwitch::Use(p_.observers)->side_files().has_foreign_change(node->names->path))
+    return request.error(EIO);
   if (err != 0)
     request.error(err);
   else
@@ -430,6 +434,8 @@ void FileOps::write_observed(Request request, const NodeView& node, const WriteR
                             return ESTALE;  // fenced while it waited
                           track_writer(p_.handles, p_.nodes, o);
                           done = 0;
+                          const storage::BackingGuard::OwnWrite own(
+                              o.file == FileKind::database ? p_.guard() : nullptr, backing->fd.get());
                           const int rc = write_all(backing->fd.get(), o.offset, o.data, done);
                           if (rc == 0 && ends_shown_counter) p_.nodes.show_counter(id, 0);
                           // A rename may have copied the WAL since the check above, without this frame.
@@ -849,6 +855,10 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
       times[1].tv_nsec = UTIME_NOW;
     else if ((change.what & FUSE_SET_ATTR_MTIME) != 0)
       times[1] = change.attr.st_mtim;
+    UniqueFd named;
+    if (kind == FileKind::database && !by_fd) (void)confined::open(p_.tree.locate(path), O_PATH, 0, named);
+    const storage::BackingGuard::OwnWrite own(kind == FileKind::database ? p_.guard() : nullptr,
+                                              by_fd ? fd : named.get());
     err = by_fd ? (::futimens(fd, times) == 0 ? 0 : errno) : confined::set_times(p_.tree.locate(path), times);
   }
   // Without the tree lock, as NamespaceOps::report_entry() explains.

@@ -68,6 +68,7 @@ int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
     if (const int err = open_backing(*node, true, file, kind); err != 0) return err;
   }
   const auto truncate = [&] {
+    const storage::BackingGuard::OwnWrite own(p_.guard(), file->fd.get());
     return ::ftruncate(file->fd.get(), static_cast<off_t>(size)) == 0 ? 0 : errno;
   };
   const bool is_tracked = file->tracked != nullptr && node->kind == FileKind::plain;

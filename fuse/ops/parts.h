@@ -14,10 +14,7 @@
 #include "fuse/session/invalidator.h"
 #include "fuse/session/own_threads.h"
 #include "fuse/session/request.h"
-
-namespace sluice::storage {
-class Store;
-}
+#include "storage/store.h"
 
 namespace sluice::fuse {
 
@@ -42,6 +39,7 @@ struct OperationParts {
   storage::Store* store = nullptr;   ///< see MountOptions
   PendingSource* pending = nullptr;  ///< see MountOptions
 
+  storage::BackingGuard* guard() const { return store != nullptr ? &store->guard() : nullptr; }
   bool is_replica() const { return ObserverSwitch::Use(observers)->tree().access() == TreeAccess::read_only; }
 };
 

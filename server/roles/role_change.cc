@@ -112,6 +112,8 @@ Result<void> run_step(storage::Store& store, storage::RecoveryStep step, storage
         TRY(storage::drop_incomplete_renames(store));
         TRY(storage::withhold_missing_databases(store));
         TRY(store.markers().remove_all(storage::Marker::client_journal));  // a primary plays journals back
+      } else {
+        TRY(store.markers().remove_all(storage::Marker::foreign_change));  // a snapshot replaces those files
       }
       return store.set_last_role(role);
   }

@@ -6,6 +6,7 @@
 #include <array>
 
 #include "base/log.h"
+#include "storage/backing_guard.h"
 #include "storage/recovery/file_set.h"
 #include "storage/sqlite/journal.h"
 #include "storage/tree/ordinary_files.h"
@@ -98,7 +99,9 @@ Result<void> CapturePipeline::open_files() {
   TRY_ASSIGN(const auto file, files_.open(""));
   TRY_ASSIGN(const auto wal, files_.open("-wal"));
   TRY_ASSIGN(const auto shm, files_.open("-shm"));
+  if (!database_->deleted()) TRY(context_.store.guard().hold(name()));
   MutexLock lock(mutex_);
+  least_wal_bytes_ = wal != nullptr ? value_or(wal->size(), 0, "the next capture measures it") : 0;
   files_.set_database(file);
   wal_.set_wal(file != nullptr ? wal : nullptr);  // I3: a WAL without its database file has no content
   // In this order, a client that connects meanwhile is noticed either here or by wal_opened().
@@ -318,7 +321,7 @@ Result<bool> CapturePipeline::capture_if_unlocked(int probe) {
   if (rescans_.has(Rescan::unjournaled)) {
     if (context_.writers.has_database(name())) return false;
     const bool written = has_dirty_pages() && !has_journal();
-    if (written && is_write_locked(probe, sqlite::kSharedFirst, sqlite::kSharedSize)) return false;
+    if (written && is_write_locked(probe, sqlite::kSharedFirst, kUnguardedSharedSize)) return false;
     TRY(capture_unjournaled());
     rescans_.clear(Rescan::unjournaled);
     track_publication();
@@ -444,6 +447,7 @@ Result<void> CapturePipeline::file_renamed(const Rename& rename, const PageSums&
   // I2: the new log cannot restore the file.
   if (const Result<void> synced = files_.database()->sync_data(); synced.has_error())
     return fail_sync(synced.error());
+  TRY(context_.store.guard().hold(name()));
   if (!is_exact) TRY(rescans_.create_marker());
   wal_.forget();
   files_.set_rolled_back_view(nullptr);
@@ -476,6 +480,7 @@ bool CapturePipeline::adopt() {
 }
 
 void CapturePipeline::drop_wal() {
+  least_wal_bytes_ = 0;
   wal_.set_wal(nullptr);
   wal_.forget();
   durability_.names_changed();
@@ -608,6 +613,7 @@ Result<int> CapturePipeline::remove_wal(std::optional<std::uint64_t> size,
   if (loses_frames) persist_rescan(true);  // in case this process dies before it logs the loss
   const bool is_readable = !database_->deleted() && !rescans_.has(Rescan::unreadable);
   TRY_ASSIGN(const FormatTracker::Traits file, is_readable ? format_.traits() : FormatTracker::Traits());
+  least_wal_bytes_ = 0;
   TRY_ASSIGN(const int rc, perform(file.may_use_journal()));
   if (size) return rc;
   if (const auto logged = rc == 0 ? wal_.wal_removed() : Result<void>(); logged.has_error()) {
@@ -685,6 +691,7 @@ Result<void> CapturePipeline::capture_unjournaled() {
 
 Result<void> CapturePipeline::capture_deletion() NO_THREAD_SAFETY_ANALYSIS {  // mutex_ is the commit lock
   format_.file_removed();
+  context_.store.guard().release(name());
   if (database_->page_count() == 0) return {};
   const auto none = [](Pgno) -> Result<ByteView> {
     return make_error(Errc::internal, "a deletion has no pages");
@@ -708,7 +715,7 @@ Result<void> CapturePipeline::rescan(std::string_view why) {
 }
 
 void CapturePipeline::persist_rescan(bool always) {
-  if (!always && (!rescans_.needs_full_rescan() || failed())) return;
+  if (!always && (!rescans_.needs_full_rescan() || failed() || foreign_change_)) return;
   const Result<void> marked = rescans_.create_marker();
   if (!marked.has_error()) return;
   LOG_ERROR("{}: {}; the next start will compare all databases", name(), marked.error().message);

@@ -141,6 +141,17 @@ class CapturePipeline final : public PageSource {
   /// Call after the mount has fenced all connections (I11). Returns true if a capture must follow.
   bool disconnected() EXCLUDES(mutex_);
 
+  // ---- changes by programs that bypass the mount (I23) ----
+
+  /// Fails if such a program has changed the files, and then begins to stop the database. Every change set
+  /// makes this check too.
+  Result<void> check_backing_files() EXCLUDES(mutex_);
+  /// False if check_backing_files() would find nothing wrong with the WAL's size. It takes no lock.
+  bool may_have_lost_wal() const;
+  /// Captures the last commits of the fenced connections, and stops the database until the next start has
+  /// compared its files with the log.
+  void stop_after_foreign_change() EXCLUDES(mutex_);
+
   // ---- durability ----
 
   /// True if recovery has left nothing to sync.
@@ -156,6 +167,7 @@ class CapturePipeline final : public PageSource {
   Result<void> sync_directories(bool ancestors);
 
   Result<void> read_page(Pgno pgno, ByteSpan out) REQUIRES(mutex_) override;
+  Result<void> check_files(const CommitInput& input) REQUIRES(mutex_) override;
 
  private:
   // The pipeline's longer operations, each with state of its own.
@@ -206,6 +218,12 @@ class CapturePipeline final : public PageSource {
   /// may be in the middle of a change. `probe`: see is_write_locked().
   Result<bool> capture_if_unlocked(int probe) REQUIRES(mutex_);
   Result<void> capture_journal() REQUIRES(mutex_);
+
+  /// Reads every page.
+  Result<bool> has_logged_content() REQUIRES(mutex_);
+  bool has_lost_wal() REQUIRES(mutex_);
+  std::string describe_foreign_change() REQUIRES(mutex_);
+  Result<void> find_foreign_change() REQUIRES(mutex_);
 
   Result<void> rewrite_files();
   Result<void> recover_hot_journal(bool rescan, bool connected) REQUIRES(mutex_);
@@ -260,6 +278,9 @@ class CapturePipeline final : public PageSource {
   JournalCapture journal_ GUARDED_BY(mutex_);
   Acknowledged acknowledged_ GUARDED_BY(mutex_);
   bool was_ahead_ GUARDED_BY(mutex_) = false;  ///< WalCapture::is_ahead_of_readers() after the last capture
+  /// The WAL's size, or 0 if the mount may have shortened it since. It changes only under mutex_.
+  std::atomic<std::uint64_t> least_wal_bytes_{0};
+  std::optional<Error> foreign_change_ GUARDED_BY(mutex_);
   std::atomic<bool> sync_requested_{false};
   std::atomic<Health> health_{Health::ok};
   std::string failure_ GUARDED_BY(mutex_);

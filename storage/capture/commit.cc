@@ -102,6 +102,9 @@ Result<void> begin_log_at(CaptureContext& context, Database& database, const Has
 
 Result<std::optional<Pos>> commit_or_rebase(CaptureContext& context, Database& database,
                                             const CommitInput& input) NO_THREAD_SAFETY_ANALYSIS {
+  // I23: no change set builds on what another program has done to the files.
+  if (database.deleted() && input.commit != 0) TRY(context.store.guard().hold(database.name()));
+  if (PageSource* const source = database.page_source()) TRY(source->check_files(input));
   if (context.publish_files) context.publish_files();  // I18: no file is behind a commit
   // A copy in the log must not fill the disk on which a recovery has just placed the database.
   const bool is_new = database.pos().txid == Txid(0);

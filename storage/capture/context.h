@@ -39,6 +39,12 @@ class PipelineCount {
   std::size_t count_ GUARDED_BY(mutex_) = 0;
 };
 
+/// What a program that bypasses the mount has done to a database's files (I23).
+enum class ForeignChange {
+  harmless,  ///< the file has the logged content, but the kernel may cache other pages
+  damaging,  ///< the connections must be fenced; CapturePipeline::stop_after_foreign_change() follows
+};
+
 /// State shared by all captured databases. It outlives them.
 struct CaptureContext {
   Store& store;
@@ -58,6 +64,8 @@ struct CaptureContext {
   MarkedDatabases marked{};
   /// Runs before each change set is logged, under its commit lock. May be empty.
   std::function<void()> publish_files{};
+  /// Runs under the database's commit lock.
+  std::function<void(const std::string&, ForeignChange)> on_foreign_change = [](const auto&, auto) {};
 
   /// True if it is known that no process has `path` open through the mount.
   bool is_closed(const std::string& path) const {

@@ -85,6 +85,11 @@ Result<void> CapturePipeline::recover_cold(std::string_view reason) {
 Result<void> CapturePipeline::recover(std::string_view rescan_reason) {
   const MarkerStore& markers = context_.store.markers();
   const bool connected = context_.options.clients_connected;
+  // A cold start has compared the files with the log, or the operator has adopted them.
+  TRY_ASSIGN(const bool was_changed, markers.exists(Marker::foreign_change, name()));
+  if (was_changed && connected)
+    return make_error(Errc::io, "another program has changed its files; stop the node and start it again");
+  if (was_changed) TRY(markers.remove(Marker::foreign_change, name()));
   TRY_ASSIGN(const bool sync_failed, markers.exists(Marker::sync_failed, name()));
   if (sync_failed) {
     if (connected)

@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 
+#include "storage/backing_guard.h"
 #include "storage/recovery/file_set.h"
 
 namespace sluice::storage {
@@ -105,7 +106,7 @@ void FileCapture::identify_writer(const FileChange& change) {
   if (MutexLock lock(pipeline_.mutex_); access == nullptr || !needs_identification(change)) return;
   const auto probe = access->open_for_locks(database_.name(), O_RDONLY);
   const bool uses_locks =
-      probe.has_value() && is_write_locked(probe->get(), sqlite::kSharedFirst, sqlite::kSharedSize);
+      probe.has_value() && is_write_locked(probe->get(), sqlite::kSharedFirst, kUnguardedSharedSize);
   MutexLock lock(pipeline_.mutex_);
   writer_ = UnjournaledWriter{change.handle, uses_locks};
 }
@@ -305,6 +306,7 @@ Result<bool> FileCapture::roll_back_hot_journal() {
   if (journal == nullptr || view == nullptr) return false;
   TRY(journal->sync_data());
   TRY_ASSIGN(const auto file, context_.store.fs().open(files_.path(), {.write = true}));
+  const BackingGuard::OwnWrite own(&context_.store.guard(), file->fd());
   TRY(view->write_to(*file));
   return true;
 }

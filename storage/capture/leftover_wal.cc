@@ -5,6 +5,7 @@
 #include <thread>
 
 #include "base/log.h"
+#include "storage/backing_guard.h"
 #include "storage/recovery/file_set.h"
 #include "storage/sqlite/committed_view.h"
 
@@ -158,7 +159,7 @@ Result<bool> LeftoverWal::should_backfill_open_wal(const sqlite::WalPosition& en
   const ShmView* view = is_node_alone ? own_index : nullptr;
   if (files.liveness() == Liveness::live) view = files.index().get();
   if (view == nullptr || view->liveness() != Liveness::live ||
-      is_write_locked(probe, sqlite::kSharedFirst, sqlite::kSharedSize) ||
+      is_write_locked(probe, sqlite::kSharedFirst, kUnguardedSharedSize) ||
       (view->is_locked(ShmLock::checkpoint) && !is_node_alone))
     return make_error(Errc::busy, "a connection or a replica has locked the WAL");
   TRY_ASSIGN(const IndexState index, view->read());
@@ -241,6 +242,7 @@ Result<bool> LeftoverWal::copy_frames(const std::string& name, std::optional<std
              sqlite::CommittedView::through_wal(file, wal, expected_frames.value_or(UINT32_MAX)));
   if (view == nullptr || (expected_frames && view->records() != *expected_frames)) return false;
   TRY(wal->sync_data());
+  const BackingGuard::OwnWrite own(&context_.store.guard(), file->fd());
   TRY(view->write_to(*file));
   return true;
 }
@@ -251,6 +253,7 @@ Result<void> LeftoverWal::empty_file() {
   TRY(pipeline_.sync_directories(false));  // a power loss must not bring the old file back without its WAL
   TRY((*wal)->truncate(0));
   pipeline_.wal_.forget();
+  pipeline_.least_wal_bytes_ = 0;
   set_origin(Origin::unknown);
   return (*wal)->sync_data();
 }

@@ -6,6 +6,7 @@
 #include <array>
 
 #include "base/os.h"
+#include "storage/backing_guard.h"
 #include "storage/mount_access.h"
 
 namespace sluice::storage {
@@ -67,7 +68,7 @@ bool ShmView::is_locked(sqlite::ShmLock lock) const {
 bool ShmView::has_writer() const {
   if (is_locked(sqlite::ShmLock::write) || !database_) return true;
   // With locking_mode=EXCLUSIVE, SQLite locks the database file instead of the -shm.
-  return is_write_locked(database_.get(), sqlite::kSharedFirst, sqlite::kSharedSize);
+  return is_write_locked(database_.get(), sqlite::kSharedFirst, kUnguardedSharedSize);
 }
 
 Result<void> ShmView::frame_pages(std::uint32_t first, std::uint32_t last, std::uint32_t* out) const {

@@ -62,16 +62,19 @@ Result<CommittedView::Ptr> checkpointed_view(Store& store, const std::string& pa
 }
 
 // The side file is synced first, so that a power loss cannot leave the database partly written without it.
-Result<void> write_view(FileSystem& fs, const CommittedView& view, const char* suffix) {
+Result<void> write_view(Store& store, const CommittedView& view, const char* suffix) {
+  FileSystem& fs = store.fs();
   TRY_ASSIGN(const auto side, fs.open(view.path() + suffix, {}));
   TRY(side->sync_data());
   TRY_ASSIGN(const auto file, fs.open(view.path(), {.write = true}));
+  const BackingGuard::OwnWrite own(&store.guard(), file->fd());
   return view.write_to(*file);
 }
 
-Result<void> merge_view(FileSystem& fs, const CommittedView& view, const char* suffix) {
+Result<void> merge_view(Store& store, const CommittedView& view, const char* suffix) {
+  FileSystem& fs = store.fs();
   const std::string side_path = view.path() + suffix;
-  TRY(write_view(fs, view, suffix));
+  TRY(write_view(store, view, suffix));
   TRY(fs.unlink(side_path));
   return fs.sync_directory(parent_directory(side_path));
 }
@@ -132,16 +135,17 @@ Result<void> merge_file_set(Store& store, const std::string& path) {
   FileSystem& fs = store.fs();
   TRY_ASSIGN(const auto rolled_back, locked_rolled_back_view(store, path));
   if (rolled_back != nullptr)
-    TRY(discard_journal(store, path + "-journal", [&] { return merge_view(fs, *rolled_back, "-journal"); }));
+    TRY(discard_journal(store, path + "-journal",
+                        [&] { return merge_view(store, *rolled_back, "-journal"); }));
   TRY_ASSIGN(const auto checkpointed, checkpointed_view(store, path));
-  if (checkpointed != nullptr) TRY(merge_view(fs, *checkpointed, "-wal"));
+  if (checkpointed != nullptr) TRY(merge_view(store, *checkpointed, "-wal"));
   TRY(unlink_if_exists(fs, path + "-shm"));
   return unlink_if_exists(fs, path + "-wal");
 }
 
 Result<void> backfill_wal(Store& store, const std::string& path) {
   TRY_ASSIGN(const auto checkpointed, checkpointed_view(store, path));
-  return checkpointed != nullptr ? write_view(store.fs(), *checkpointed, "-wal") : Result<void>();
+  return checkpointed != nullptr ? write_view(store, *checkpointed, "-wal") : Result<void>();
 }
 
 void set_wal_copied_in(const Store& store, const std::string& name, bool is_copied_in) {

@@ -431,6 +431,9 @@ Result<bool> is_recovered(Store& store, Database& database) {
 }
 
 Result<Recovered> recover_database(const Placement& placement, Database& database) {
+  UniqueFd file;  // it may be missing
+  (void)confined::open(placement.store.locate(database.name()), O_PATH, 0, file);
+  const BackingGuard::OwnWrite own(&placement.store.guard(), file.get());
   return Recovery(placement, database).run();
 }
 

@@ -113,6 +113,7 @@ Result<void> Placement::put(const std::string& name, const std::string& image,
     TRY(put_side_files(name, image, page_size));
     TRY(supersede(name, [&] { return rename_to(name, image); }));  // a client may just have created it
   }
+  TRY(store.guard().hold(name));
   return sync_parent(name);
 }
 
@@ -134,6 +135,7 @@ Result<bool> Placement::put_if_absent(const std::string& name, const std::string
     if (access != nullptr) access->fence_empty_predecessors(name);
     forget(name);
   }
+  TRY(store.guard().hold(name));
   TRY(sync_parent(name));
   return true;
 }
@@ -174,6 +176,7 @@ Result<void> Placement::move(const std::string& from, const std::string& to) con
     TRY(remove_wal(from));  // under the same lock, or another database's removal would take it for a leftover
     metadata.database_arrived(to);
   }
+  TRY(store.guard().hold(to));
   return sync_parent(to);
 }
 
@@ -184,6 +187,7 @@ Result<void> Placement::replace(const std::string& name, const std::string& imag
     TRY(metadata.prepare_database(name, image));
     TRY(rename_into_place(name, image, page_size));
   }
+  TRY(store.guard().hold(name));
   return sync_parent(name);
 }
 
@@ -227,6 +231,8 @@ Result<void> Placement::fill(const std::string& name, const std::string& image, 
     if (access != nullptr && !keeps_rights && !access->clients_have_rights(name, &former))
       return make_error(Errc::in_use, "a user has it open with rights that the database does not grant");
   }
+  TRY(store.guard().hold(name));
+  const BackingGuard::OwnWrite own(&store.guard(), to->fd());
   Bytes piece(std::size_t{1} << 20);
   for (std::uint64_t at = 0;;) {
     TRY_ASSIGN(const std::size_t n, from->read_at(at, piece));
@@ -249,7 +255,8 @@ Result<void> Placement::put_empty(const std::string& name) const {
   const std::string staged = store.tmp_dir() + "/" + escape_name(name) + ".new";
   TRY(store.fs().open(staged, {.write = true, .create = true}));
   TRY(metadata.prepare_database(name, staged));
-  return rename_to(name, staged);
+  TRY(rename_to(name, staged));
+  return store.guard().hold(name);
 }
 
 Result<void> Placement::put_wal_index(const std::string& name, const std::string& model) const {
@@ -339,6 +346,7 @@ Result<void> Placement::remove(const std::string& name) const {
       if (has_client_journal(name)) TRY(drop_journal(name));
     }
   }
+  store.guard().release(name);
   TRY(sync_parent(name));
   ManifestApplier(*this).database_removed(name);
   TRY(store.markers().remove_unsynced(Marker::client_journal, name));
@@ -382,6 +390,7 @@ Result<std::string> Placement::quarantine(const std::string& name, const std::st
     return sync_parent(name);
   };
   TRY(discard_journal(store, store.backing_path(name) + "-journal", move_files));
+  store.guard().release(name);
   return directory;
 }
 

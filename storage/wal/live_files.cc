@@ -8,6 +8,7 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "base/os.h"
+#include "storage/backing_guard.h"
 #include "storage/types/ids.h"
 #include "storage/wal/fresh_wal.h"
 #include "storage/wal/write_stop.h"
@@ -66,7 +67,7 @@ LiveFiles::~LiveFiles() {
   if (descriptors == nullptr) return;
   close_wal();
   if (database_locks()) {
-    ignore_error(ofd_lock(database_locks().get(), F_UNLCK, sqlite::kPendingByte, 2 + sqlite::kSharedSize),
+    ignore_error(ofd_lock(database_locks().get(), F_UNLCK, sqlite::kPendingByte, 2 + kUnguardedSharedSize),
                  "releasing a lock cannot conflict");
     descriptors->drop(label_of(kDatabaseLabel, name_));
   }
@@ -181,7 +182,7 @@ Result<std::unique_ptr<LiveFiles>> LiveFiles::open(MountAccess& access, std::str
 Result<void> LiveFiles::lock_shared(int wait_ms) {
   const int fd = database_locks().get();
   TRY(ofd_lock_wait(fd, F_RDLCK, sqlite::kPendingByte, 1, wait_ms));
-  const Result<void> shared = ofd_lock_wait(fd, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize, wait_ms);
+  const Result<void> shared = ofd_lock_wait(fd, F_RDLCK, sqlite::kSharedFirst, kUnguardedSharedSize, wait_ms);
   TRY(ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 1));
   return shared;
 }
@@ -196,27 +197,27 @@ Result<void> LiveFiles::lock_exclusive(int wait_ms) {
   const int fd = database_locks().get();
   Result<void> locked = ofd_lock_wait(fd, F_WRLCK, sqlite::kPendingByte, 1, wait_ms);
   if (!locked.has_error()) {
-    locked = ofd_lock_wait(fd, F_WRLCK, sqlite::kReservedByte, 1 + sqlite::kSharedSize, wait_ms);
+    locked = ofd_lock_wait(fd, F_WRLCK, sqlite::kReservedByte, 1 + kUnguardedSharedSize, wait_ms);
     if (locked.has_error()) TRY(ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 1));
   }
   if (locked.has_error() && locked.error().code == Errc::busy) {
     return make_error(Errc::busy,
                       name_ + " is in use by " +
-                          describe_holders(lock_holders(fd, sqlite::kPendingByte, 2 + sqlite::kSharedSize)));
+                          describe_holders(lock_holders(fd, sqlite::kPendingByte, 2 + kUnguardedSharedSize)));
   }
   return locked;
 }
 
 Result<void> LiveFiles::downgrade() {
   const int fd = database_locks().get();
-  if (has_private_wal_) return ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 2 + sqlite::kSharedSize);
-  TRY(ofd_lock(fd, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize));
+  if (has_private_wal_) return ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 2 + kUnguardedSharedSize);
+  TRY(ofd_lock(fd, F_RDLCK, sqlite::kSharedFirst, kUnguardedSharedSize));
   return ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 2);
 }
 
 Result<void> LiveFiles::downgrade_to_reserved() {
   const int fd = database_locks().get();
-  TRY(ofd_lock(fd, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize));
+  TRY(ofd_lock(fd, F_RDLCK, sqlite::kSharedFirst, kUnguardedSharedSize));
   return ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 1);
 }
 
@@ -315,7 +316,9 @@ Result<void> LiveFiles::write_wal(std::uint64_t offset, ByteView data) {
 }
 
 Result<void> LiveFiles::write_database(std::uint64_t offset, ByteView data) {
-  return write_full(writes_as_client_ ? mount_database_.get() : database_.get(), offset, data, name_);
+  if (writes_as_client_) return write_full(mount_database_.get(), offset, data, name_);
+  const BackingGuard::OwnWrite own(access_.guard(), database_.get());
+  return write_full(database_.get(), offset, data, name_);
 }
 
 Result<void> LiveFiles::sync_database() {
@@ -412,7 +415,8 @@ Result<void> LiveFiles::resize_database(std::uint64_t size) {
 Result<void> LiveFiles::resize_for_backfill(std::uint64_t size) {
   constexpr int kMaxReads = 100;
   if (!access_.serves_locks() || writes_as_client_ || size == 0) return resize_database(size);
-  if (::ftruncate(database_.get(), static_cast<off_t>(size)) != 0)
+  if (const BackingGuard::OwnWrite own(access_.guard(), database_.get());
+      ::ftruncate(database_.get(), static_cast<off_t>(size)) != 0)
     return errno_error("resize " + name_, errno);
   if (access_.shows_pending_file(name_)) return {};  // the kernel learns the size when that file is discarded
   for (int reads = 0; reads < kMaxReads; ++reads) {

@@ -12,6 +12,7 @@
 #include <set>
 
 #include "base/os.h"
+#include "storage/backing_guard.h"
 #include "storage/replica/pending_file.h"
 #include "storage/sqlite/change_counter.h"
 #include "tests/fault/powerloss/trace.h"
@@ -310,6 +311,9 @@ int app_fcntl(int fd, int command, ...) {
       return ::fcntl(fd, command, argument);
   }
   auto* const lock = static_cast<struct flock*>(argument);
+  // These clients lock the backing file itself, so they leave out the guards' bytes, as served locks do.
+  if (lock->l_start + lock->l_len == static_cast<off_t>(storage::kGuardFirst + storage::kGuardBytes))
+    lock->l_len -= static_cast<off_t>(storage::kGuardBytes);
   if (backing_files.contains(fd)) {  // a backing file does not share locks with the mounted file
     if (command == F_OFD_GETLK) lock->l_type = F_UNLCK;
     return 0;
