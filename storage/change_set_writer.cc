@@ -81,7 +81,7 @@ Result<void> ChangeSetWriter::add(Pgno pgno) {
   Checksum old;
   if (pgno.value() <= old_pages_) {
     TRY_ASSIGN(old, old_checksum(pgno));
-    if (old == sum) return {};
+    if (old == sum && (input_.is_unchanged == nullptr || (*input_.is_unchanged)(pgno, page))) return {};
     rolling_ = ltx::toggle(rolling_, old);
   }
   rolling_ = ltx::toggle(rolling_, sum);

@@ -66,7 +66,19 @@ struct CommitInput {
   /// Optional. The probable content before the commit, for a delta. It is used only if it matches its
   /// checksum.
   const FunctionRef<Result<ByteView>(Pgno)>* guess_old = nullptr;
+  /// Decides whether a page that still has its checksum is left out. A client can forge that checksum, so a
+  /// page that one has written needs better evidence. Without this function, the checksum decides.
+  const FunctionRef<bool(Pgno, ByteView)>* is_unchanged = nullptr;
 };
+
+/// A CommitInput::is_unchanged that compares the page with what `read_old` returns.
+template <class Read>
+auto compare_with(const Read& read_old) {
+  return [&read_old](Pgno pgno, ByteView page) {
+    const Result<ByteView> old = read_old(pgno);
+    return old.has_value() && std::ranges::equal(*old, page);
+  };
+}
 
 class Database {
  public:

@@ -60,7 +60,7 @@ void JournalCapture::adopt_hot_journal() {
 void JournalCapture::finish() {
   files_.set_rolled_back_view(nullptr);
   transition(State::idle);
-  dirty_.clear();
+  clear_dirty();
   rescans_.clear(Rescan::unjournaled);
 }
 
@@ -107,9 +107,11 @@ Result<void> JournalCapture::before_write(std::uint64_t begin, std::optional<std
   page_.resize(page_size);
   for (std::uint32_t page = first; page <= std::min(last, known_pages); ++page) {
     const Pgno pgno(page);
-    if (dirty_.contains(pgno) || pgno == lock_page(page_size) || checksums.get(pgno) != Checksum{}) continue;
+    if (overwritten_.contains(pgno) || pgno == lock_page(page_size)) continue;
     TRY(files_.read_page(pgno, page_));
-    TRY(checksums.set(pgno, ltx::page_checksum(pgno, page_)));
+    const Checksum sum = ltx::page_checksum(pgno, page_);
+    if (!dirty_.contains(pgno) && checksums.get(pgno) == Checksum{}) TRY(checksums.set(pgno, sum));
+    if (checksums.get(pgno) == sum) overwritten_.add(pgno, page_);  // otherwise the log has other content
   }
   dirty_.add(first, last);
   return {};
@@ -134,9 +136,13 @@ Result<void> JournalCapture::capture_view() {
   JournaledPages journaled(files_, file.page_size);
   const auto read_journaled = [&journaled](Pgno pgno) { return journaled.read(pgno); };
   const FunctionRef<Result<ByteView>(Pgno)> guess_old = read_journaled;
+  const auto has_old_bytes = [this](Pgno pgno, ByteView page) { return !overwritten_.differs(pgno, page); };
+  const FunctionRef<bool(Pgno, ByteView)> is_unchanged = has_old_bytes;
   const CommitInput input{
-      file.page_size, file.pages, pages, read, kNoOldContent, {}, is_active() ? &guess_old : nullptr};
+      file.page_size, file.pages, pages, read, kNoOldContent, {}, is_active() ? &guess_old : nullptr,
+      &is_unchanged};
   TRY_ASSIGN(const auto made, commit_or_rebase(context_, database_, input));
+  overwritten_.clear();
   rescans_.clear(Rescan::unreadable);
   if (made) durability_.captured_from_file();
   return {};
@@ -168,7 +174,9 @@ Result<bool> JournalCapture::has_changes() {
   for (const Pgno pgno : dirty_.list(file.pages)) {
     if (pgno == lock_page(file.page_size)) continue;
     TRY(files_.read_page(pgno, page_));
-    if (ltx::page_checksum(pgno, page_) != locked_checksums(database_).get(pgno)) return true;
+    if (ltx::page_checksum(pgno, page_) != locked_checksums(database_).get(pgno) ||
+        overwritten_.differs(pgno, page_))
+      return true;
   }
   return false;
 }

@@ -5,6 +5,7 @@
 #include "storage/capture/dirty_pages.h"
 #include "storage/capture/durability_tracker.h"
 #include "storage/capture/format_tracker.h"
+#include "storage/capture/overwritten_pages.h"
 #include "storage/capture/rescan_tracker.h"
 
 namespace sluice::storage {
@@ -44,10 +45,13 @@ class JournalCapture {
   /// Records a hot journal that arrived by a copy or a rename.
   void adopt_hot_journal();
   /// Call when the content of the file is captured, but a journal or more unjournaled writes may follow.
-  void clear_dirty() { dirty_.clear(); }
+  void clear_dirty() {
+    dirty_.clear();
+    overwritten_.clear();
+  }
   void mark_all_dirty() { dirty_.add_all(); }
   /// Call before bytes [begin, end) change; without `end`, before a truncation to `begin`. Marks the pages as
-  /// dirty, and computes their unknown checksums while the old content still exists.
+  /// dirty, and notes their old content while it still exists.
   Result<void> before_write(std::uint64_t begin, std::optional<std::uint64_t> end);
   /// Makes a change set of the dirty pages. They stay dirty, because SQLite can still roll back.
   Result<void> capture();
@@ -70,6 +74,7 @@ class JournalCapture {
   DurabilityTracker& durability_;
   State state_ = State::idle;
   DirtyPages dirty_;
+  OverwrittenPages overwritten_;  ///< since the last capture
   Bytes page_;
 };
 

@@ -312,7 +312,18 @@ Result<void> WalCapture::commit_batch(Trigger trigger) {
   const auto read_old = [&](Pgno pgno) { return pages_.read(pgno, old_page); };
   TRY_ASSIGN(const std::uint32_t commit, format_.check_commit(page_size, batch.commit, batch.end.frame));
   const FunctionRef<Result<ByteView>(Pgno)> guess_old = read_old;
-  const CommitInput input{page_size, commit, pages, read, read_old, batch.end, &guess_old};
+  const auto read_logged = [&](Pgno pgno) -> Result<ByteView> {
+    if (pending_.frames() == nullptr || pending_.frames()->find(pgno) == nullptr) return read_old(pgno);
+    // The log has the pending commit, whose frames another transaction may have overwritten since.
+    const FrameSet& logged = *pending_.frames();
+    TRY_ASSIGN(const auto checksum, checksum_at(logged.end.frame));
+    TRY_ASSIGN(const bool is_intact, frames_.try_read_page(logged.find(pgno)->frame, old_page));
+    return is_intact && checksum == logged.end.checksum ? pages_.as_backfilled(old_page, old_page)
+                                                        : ByteView();
+  };
+  const auto has_logged_bytes = compare_with(read_logged);
+  const FunctionRef<bool(Pgno, ByteView)> is_unchanged = has_logged_bytes;
+  const CommitInput input{page_size, commit, pages, read, read_old, batch.end, &guess_old, &is_unchanged};
   auto committed = commit_or_rebase(context_, database_, input);
   pages_.drop_read_ahead();
   TRY_ASSIGN(const auto made, committed);

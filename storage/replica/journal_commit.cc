@@ -42,7 +42,9 @@ Result<JournalCommit> encode_journal_commit(ReplicaFiles& files, const PendingFi
   if (pages.empty()) pages.push_back(Pgno(1));  // a change set has at least one page
   Store& store = files.context().store;
   const auto image = std::make_shared<CommitImage>(store, database.name());
-  const CommitInput input{page_size, format.pages, pages, read, read_old, {}};
+  const auto has_old_bytes = compare_with(read_old);
+  const FunctionRef<bool(Pgno, ByteView)> is_unchanged = has_old_bytes;
+  const CommitInput input{page_size, format.pages, pages, read, read_old, {}, nullptr, &is_unchanged};
   ChangeSetWriter writer(database, input, epoch, store.node_id(),
                          [&image](ByteView bytes) { return image->append(bytes); });
   TRY_ASSIGN(const bool changes, writer.write());

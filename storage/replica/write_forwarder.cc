@@ -253,7 +253,9 @@ Result<void> WriteForwarder::make_change_set(LocalCommit& commit, const WalAfter
     std::fill(page.begin(), page.end(), std::byte{0});
     return ByteView(page);
   };
-  CommitInput input{page_size, end.commit, written.pages, read, read_old, {}};
+  const auto has_old_bytes = compare_with(read_old);
+  const FunctionRef<bool(Pgno, ByteView)> is_unchanged = has_old_bytes;
+  const CommitInput input{page_size, end.commit, written.pages, read, read_old, {}, nullptr, &is_unchanged};
   auto image = std::make_shared<CommitImage>(context_.store, name_);
   ChangeSetWriter writer(database_, input, epoch_, context_.store.node_id(),
                          [&image](ByteView bytes) { return image->append(bytes); });
