@@ -23,6 +23,8 @@ class SideFileObserver {
   /// Copies the commits of such a WAL into the database's file, so that the WAL can be removed. Returns 0 or
   /// an errno; EBUSY while the WAL is open. Blocks on the disk.
   virtual int checkpoint(std::string_view /*database*/) { return 0; }
+  /// Restores the pages in the journal of a fenced writer, durably. False if that is not possible.
+  virtual bool roll_back(std::string_view /*database*/) { return false; }
   /// True if clients have left commits in the database's -wal, which SQLite must not apply to another file.
   /// Waits for the commit lock.
   virtual bool has_client_wal(std::string_view /*database*/) { return false; }

@@ -303,13 +303,13 @@ void CapturedDatabase::changed_externally() {
   pipeline_->note_external_change();
 }
 
-Result<void> CapturedDatabase::roll_back_hot_journal() {
+Result<bool> CapturedDatabase::roll_back_hot_journal() {
   // A journal that was copied in may belong to a file that is yet to arrive.
-  if (leftover_wal_.origin() == LeftoverWal::Origin::copied_in) return {};
+  if (leftover_wal_.origin() == LeftoverWal::Origin::copied_in) return false;
   TRY_ASSIGN(const bool has_written, file_.roll_back_hot_journal());
   storage::MountAccess* const access = context_.access.load();
   if (has_written && access != nullptr) access->invalidate(name(), 0, 0);
-  return {};
+  return has_written;
 }
 
 bool CapturedDatabase::capture_deferred(Caller caller) {

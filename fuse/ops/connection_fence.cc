@@ -169,6 +169,34 @@ int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, Func
            op.new_path.starts_with(database);
   };
   if (std::ranges::any_of(interrupted_, is_affected)) resume();
+  // A program that is refused a rename copies the file and removes it, which would lose commits. The rename
+  // locks the directory, so the transaction cannot end meanwhile, and none can begin after the fence.
+  const int rc = run_once(observer, op, perform);
+  const std::string path(op.path);
+  if (rc != EBUSY || op.kind != OpKind::rename || !has_unfinished_commit(path)) return rc;
+  const int err = end_unfinished_commit(observer, path);
+  return err != 0 ? err : run_once(observer, op, perform);
+}
+
+// The journal must go, because the writer would take its removal for a successful commit.
+int ConnectionFence::end_unfinished_commit(const ObserverSwitch::Use& observer, const std::string& database) {
+  if (observer->changes_side_files()) return EBUSY;  // the primary has not seen this transaction
+  const Fenced fenced = begin(database);
+  observer->side_files().disconnected(database);
+  finish(fenced);
+  if (!observer->side_files().roll_back(database)) return EBUSY;
+  const std::string journal = database + "-journal";
+  const Op removal{.kind = OpKind::unlink,
+                   .file = FileKind::journal,
+                   .path = journal,
+                   .database = database,
+                   .data = {},
+                   .new_path = {},
+                   .parked = true};
+  return observer->run(removal, [&] { return p_.tree.unlink(journal); });
+}
+
+int ConnectionFence::run_once(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform) {
   std::vector<Fenced> fenced;
   const auto change = [&] {
     for (const Fenced& one : fenced) store_complete(one);
@@ -176,7 +204,8 @@ int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, Func
   };
   const int rc = observer->run(op, [&] {
     if (op.kind == OpKind::unlink) return unlink(op, change, fenced);
-    return op.file == FileKind::directory ? perform() : rename(observer, op, change, fenced);
+    return op.file == FileKind::directory ? rename_directory(op, change, fenced)
+                                          : rename(observer, op, change, fenced);
   });
   for (const Fenced& one : fenced) {
     observer->side_files().disconnected(one.database);
@@ -190,6 +219,27 @@ int ConnectionFence::unlink(const Op& op, FunctionRef<int()> perform, std::vecto
   fenced.push_back(begin(std::string(op.path)));
   side_files_.note(fenced.back().database, fenced.back().nodes, 0);
   return perform();
+}
+
+std::set<std::string> ConnectionFence::databases_in_use_below(std::string_view directory) const {
+  const std::string prefix = std::string(directory) + "/";
+  std::set<std::string> databases;
+  for (const OpenFile& file : p_.handles.list()) {
+    const auto node = p_.nodes.find(file.node);
+    if (!node || !node->linked || !node->names->database.starts_with(prefix)) continue;
+    // A download looks like a read-only connection. Without a WAL, neither can change a file.
+    if ((file.write_access || node->kind == FileKind::wal) && has_connections_to(node->names->database))
+      databases.insert(node->names->database);
+  }
+  return databases;
+}
+
+// The side files move with their database. Its next connection recovers them, as if its clients had died.
+int ConnectionFence::rename_directory(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced) {
+  for (const std::string& database : databases_in_use_below(op.path)) fenced.push_back(begin(database));
+  if (const int rc = perform(); rc != 0) return rc;
+  for (Fenced& one : fenced) one.database.replace(0, op.path.size(), op.new_path);
+  return 0;
 }
 
 int ConnectionFence::disconnect(const std::string& database) {

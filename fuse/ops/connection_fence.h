@@ -41,7 +41,7 @@ class ConnectionFence {
   }
 
   /// Observer::run() for an unlink or a rename. If the observer allows the operation,
-  /// the affected connections are fenced. EBUSY: a rename would leave a database half written.
+  /// the affected connections are fenced. An unfinished commit of a renamed database is rolled back.
   int run(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform);
   /// See MountAccess::clients_have_rights(). Each client counts as a member of one group (OpenFile::gid).
   bool clients_have_rights(const std::string& name, const struct stat* former) const;
@@ -105,6 +105,10 @@ class ConnectionFence {
   bool has_fenced_file(pid_t thread_id, const std::string& path) const;
   bool writes_for_replicas(const std::string& database) const;
   bool has_unfinished_commit(const std::string& database) const;
+  std::set<std::string> databases_in_use_below(std::string_view directory) const;
+  int end_unfinished_commit(const ObserverSwitch::Use& observer, const std::string& database);
+  int run_once(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform);
+  int rename_directory(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
   int unlink(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
   int rename(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform,
              std::vector<Fenced>& fenced);

@@ -200,9 +200,7 @@ void ForwardedOps::rename(Request request, InodeId parent, const std::string& na
                           const std::string& new_name, unsigned flags) {
   const auto source = p_.nodes.child(parent, name);
   const InodeId source_id = source ? source->id : InodeId();
-  const auto obstacle = [this, from = path_of(parent, name), to = path_of(new_parent, new_name),
-                         is_directory = source && source->kind == FileKind::directory] {
-    if (is_directory && !from.empty()) return in_use_.in_use_below(from);
+  const auto obstacle = [this, from = path_of(parent, name), to = path_of(new_parent, new_name)] {
     const std::string owner = in_use_.owner_if_in_use(from);
     return owner.empty() ? in_use_.owner_if_in_use(to) : owner;
   };

@@ -41,18 +41,6 @@ std::string InUseGuard::owner_if_in_use(const std::string& path) const {
   return side && is_database_file(side->kind) ? database_if_in_use(std::string(side->base)) : "";
 }
 
-std::string InUseGuard::in_use_below(const std::string& directory) const {
-  CHECK(!directory.empty());  // the root cannot be renamed
-  for (const OpenFile& file : p_.handles.list()) {
-    const auto node = p_.nodes.find(file.node);
-    if (!node || !node->linked || !node->names->path.starts_with(directory + "/")) continue;
-    // A download looks like a read-only connection. Without a WAL, neither can change a file.
-    if (!file.write_access && node->kind != FileKind::wal) continue;
-    if (std::string database = database_if_in_use(node->names->database); !database.empty()) return database;
-  }
-  return "";
-}
-
 void InUseGuard::await_close(Request request, std::string action, Obstacle obstacle,
                              std::function<void(Request)> retry, std::function<void()> on_refusal) {
   const auto parked = std::make_shared<Request>(std::move(request));
@@ -65,8 +53,7 @@ void InUseGuard::await_close(Request request, std::string action, Obstacle obsta
           LOG_WARN(
               "refused {}, because a program has {} open. To replace a database, use `sluice db import "
               "--replace`. "
-              "To shrink its WAL, use `PRAGMA wal_checkpoint(TRUNCATE)`. To move its directory, stop the "
-              "program",
+              "To shrink its WAL, use `PRAGMA wal_checkpoint(TRUNCATE)`",
               what, database);
         if (refused) refused();
         parked->error(EBUSY);

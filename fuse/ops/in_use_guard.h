@@ -31,8 +31,6 @@ class InUseGuard {
                                  std::optional<pid_t> emptying = std::nullopt) const;
   /// The same for the database that `path` would be a side file of.
   std::string owner_if_in_use(const std::string& path) const;
-  /// The same for any database below `directory`.
-  std::string in_use_below(const std::string& directory) const;
 
   /// Calls `retry` on a pool once there is no obstacle. If the obstacle remains, answers EBUSY, and logs
   /// that `action` was refused. `on_refusal` runs before that answer.

@@ -288,13 +288,16 @@ class Move(IdentityCase):
             self.assertEqual(read(saved), ["a old", "added"])
         self.assertFalse(primary.status().get("diverged"))
 
-    def test_half_written_database_is_not_renamed(self):
-        primary = self.node("primary")
-        db = self.open(build(primary.path("a.db"), "old"), "PRAGMA cache_size=1", "BEGIN", "INSERT INTO b VALUES(zeroblob(200000))")
-        with self.assertRaises(OSError) as refused:
-            os.rename(primary.path("a.db"), primary.path("b.db"))
-        self.assertEqual(refused.exception.errno, errno.EBUSY)
-        db.execute("COMMIT")
+    def test_rename_rolls_back_a_half_written_database(self):
+        primary, replica = self.pair()
+        for mode in "delete", "persist":
+            old, new = mode + ".db", mode + "-moved.db"
+            db = self.open(build(primary.path(old), "old"), f"PRAGMA journal_mode={mode}", "PRAGMA cache_size=1", "BEGIN", WRITE,
+                           "INSERT INTO b VALUES(zeroblob(200000))")
+            os.rename(primary.path(old), primary.path(new))
+            self.assertRaises(sqlite3.Error, db.execute, "COMMIT")
+            self.assertFalse(os.path.exists(primary.path(old + "-journal")))
+            self.converged(primary, replica, new, ["a old"])
 
     def test_plain_reader_finishes(self):
         primary = self.node("primary")
@@ -315,7 +318,7 @@ class InUse(IdentityCase):
         scripts = ('cp "$1" a.db', 'dd if="$1" of=a.db conv=notrunc', "python3 -c \"open('a.db', 'w+b')\"",
                    "python3 -c \"import os; os.truncate('a.db', 512)\"", ": >a.db-wal", "truncate -s 0 a.db",
                    'cp "$1" a.db-journal',
-                   'cp "$1" new && mv new a.db-wal', 'cd .. && mv "$OLDPWD" elsewhere')
+                   'cp "$1" new && mv new a.db-wal')
         for mode in "wal", "delete":
             os.mkdir(primary.path(mode))
             name = mode + "/a.db"

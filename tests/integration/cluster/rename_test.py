@@ -2,8 +2,6 @@
 
 import concurrent.futures
 import contextlib
-import errno
-import functools
 import os
 import re
 import shutil
@@ -12,7 +10,7 @@ import subprocess
 import sys
 import time
 
-from cases import FORWARD, OTHER_USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, settled_position, wait_until
+from cases import FORWARD, OTHER_USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, settle, settled_position, wait_until
 from connection_process import PAUSED, ConnectionProcess, pausing_client
 from handoff_test import HandoffCase, tc
 from proxy import Proxy
@@ -553,6 +551,55 @@ class DuringCommits(RenameCase):
             self.assert_usable(new, (rows, 2))
 
 
+class WhileWritten(RenameCase):
+    """shutil.move copies and removes what it cannot rename, so a refusal would lose the commits in between."""
+
+    WRITER = """if True:
+        import contextlib, sqlite3, sys
+        db, commits = sqlite3.connect(sys.argv[1], 10, isolation_level=None), 0
+        with contextlib.suppress(sqlite3.Error):
+            for _ in range(100000):
+                db.execute("INSERT INTO t(text) VALUES(zeroblob(5000))")
+                commits += 1
+                if commits == 3:
+                    print(flush=True)
+        print(commits)
+        """
+
+    def check_moves(self, writer_node, nodes, moves, rounds=4):
+        for number, (mode, moved) in enumerate([(mode, moved) for mode in ("wal", "delete") for moved in moves] * rounds):
+            old = f"old{number}/a.db"
+            new = f"new{number}/a.db" if moved == "directory" else f"old{number}/b.db"
+            self.create(nodes[0], old, 1)
+            with contextlib.closing(connect(nodes[0].path(old))) as db:
+                db.execute("PRAGMA journal_mode=" + mode)
+            settle(*nodes)
+            with subprocess.Popen([sys.executable, "-I", "-S", "-c", self.WRITER, writer_node.path(old)], stdout=subprocess.PIPE) as writer:
+                writer.stdout.readline()
+                time.sleep(number % 7 * 0.001)
+                paths = [writer_node.path(name if moved == "file" else os.path.dirname(name)) for name in (old, new)]
+                shutil.move(*paths, copy_function=lambda *_: self.fail("the rename was refused"))
+                commits = int(writer.communicate(timeout=60)[0])
+            rows = count(nodes[0].path(new))
+            self.assertIn(rows, (1 + commits, 2 + commits), (mode, moved))  # the failed commit may have taken effect
+            settle(*nodes)
+            for node in nodes:
+                self.assertEqual((count(node.path(new)), integrity(node.path(new))), (rows, "ok"), (node.name, mode, moved))
+                self.assertIn(b'"ok":true', node.verify(new))
+
+    def test_move_keeps_every_commit(self):
+        nodes = self.pair()
+        self.check_moves(nodes[0], nodes, ("directory", "file"))
+
+    def test_move_keeps_every_quorum_commit(self):
+        nodes = self.elected_pair(["--sync", "2"])
+        self.check_moves(nodes[0], nodes, ("directory", "file"))
+
+    def test_move_on_a_replica_keeps_every_forwarded_commit(self):
+        nodes = self.elected_pair(FORWARD)
+        self.check_moves(nodes[1], nodes, ("directory",))
+
+
 class DuringCloses(RenameCase):
     WRITER = """if True:
         import contextlib, sqlite3, sys
@@ -561,16 +608,6 @@ class DuringCloses(RenameCase):
             with contextlib.suppress(sqlite3.Error), contextlib.closing(sqlite3.connect(sys.argv[1], 0.1, isolation_level=None)) as db:
                 db.execute("INSERT INTO t(text) VALUES('new')")
         """
-
-    def is_rename_accepted(self, node, old, new):
-        """The node refuses to rename a directory if it finds no moment without a connection."""
-        try:
-            self.rename(node, old, new)
-        except OSError as error:
-            if error.errno != errno.EBUSY:
-                raise
-            return False
-        return True
 
     def test_removal_of_a_wal_does_not_deadlock_with_the_rename_of_its_directory(self):
         primary = self.node("primary")
@@ -582,7 +619,7 @@ class DuringCloses(RenameCase):
             for writer in writers:
                 writer.stdout.readline()
             time.sleep(number % 10 * 0.001)
-            wait_until(functools.partial(self.is_rename_accepted, primary, old, new), 60, "the writers close the database")
+            self.rename(primary, old, new)
             try:
                 for writer in writers:
                     writer.communicate(timeout=60)
