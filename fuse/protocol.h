@@ -12,9 +12,11 @@ namespace sluice::fuse::protocol {
 
 inline constexpr std::uint32_t kOpcodeInit = 26;
 inline constexpr std::uint32_t kOpcodeForget = 2;
+inline constexpr std::uint32_t kOpcodeGetAttr = 3;
 inline constexpr std::uint32_t kOpcodeSetLock = 32;
 inline constexpr std::uint32_t kOpcodeInterrupt = 36;
 inline constexpr std::uint32_t kOpcodeBatchForget = 42;
+inline constexpr std::uint32_t kOpcodeStatx = 52;  ///< Linux 6.6; its request begins like that of GETATTR
 inline constexpr std::uint64_t kResent = std::uint64_t{1}
                                          << 63;             ///< unique: sent again after FUSE_NOTIFY_RESEND
 inline constexpr std::int32_t kNotifyResend = 7;            ///< OutHeader::error of a message with unique 0
@@ -70,6 +72,15 @@ struct EntryOut {
   Attr attr;
 };
 static_assert(sizeof(EntryOut) == 128);
+
+/// struct fuse_statx has the layout of struct statx.
+struct StatxOut {
+  std::uint64_t attr_valid;
+  std::uint32_t attr_valid_nsec, flags;
+  std::uint64_t spare[2];
+  struct statx attr;
+};
+static_assert(sizeof(StatxOut) == 288);
 
 struct OpenOut {
   std::uint64_t fh;

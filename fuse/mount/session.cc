@@ -152,9 +152,12 @@ ssize_t Session::read_hook(int fd, void* buffer, std::size_t size, void* user) {
   for (;;) {
     const ssize_t n = ::read(fd, buffer, size);
     if (n < static_cast<ssize_t>(sizeof(protocol::InHeader))) return n;
-    const auto& header = *static_cast<const protocol::InHeader*>(buffer);
+    auto& header = *static_cast<protocol::InHeader*>(buffer);
     if (header.opcode < session->counts_.size())
       session->counts_[header.opcode].fetch_add(1, std::memory_order_relaxed);
+    // libfuse 3.14 has no handler for STATX, so it passes as GETATTR, and only the reply differs.
+    Request::is_next_statx = header.opcode == protocol::kOpcodeStatx;
+    if (Request::is_next_statx) header.opcode = protocol::kOpcodeGetAttr;
     if (header.opcode == protocol::kOpcodeInit) {
       session->init_.on_request(buffer, static_cast<std::size_t>(n));
       if (session->state_ != nullptr &&

@@ -548,7 +548,8 @@ void FileOps::getattr(Request request, InodeId node, bool by_handle) {
   if (kind == FileKind::plain) hard_links::keep_kernel_link_count(p_, node);
   if (err == ESTALE && kind == FileKind::plain) return getattr_replaced(std::move(request), node);
   if (err != 0) return err == ESTALE ? retries_.refuse_getattr(request, node) : request.error(err);
-  request.attr(st, names_.attr_timeout_s(kind, st));
+  request.attr(st, names_.attr_timeout_s(kind, st),
+               request.is_statx() ? open_nodes_.birth_time(node) : std::nullopt);
 }
 
 // Answers GETATTR for a file that replication has replaced. The request may be the permission check of an

@@ -56,6 +56,20 @@ int OpenNodes::stat_node(InodeId id, struct stat& st, FileKind& kind) {
   return 0;
 }
 
+std::optional<timespec> OpenNodes::birth_time(InodeId id) {
+  const std::shared_lock tree(names_.paths_mutex());
+  const auto node = p_.nodes.find(id);
+  if (!node) return std::nullopt;
+  UniqueFd named;
+  if (!node->file && confined::open(p_.tree.locate(node->names->path), O_PATH, 0, named) != 0)
+    return std::nullopt;
+  struct statx st{};
+  const int fd = node->file ? node->file->fd.get() : named.get();
+  if (::statx(fd, "", AT_EMPTY_PATH, STATX_BTIME, &st) != 0 || (st.stx_mask & STATX_BTIME) == 0)
+    return std::nullopt;
+  return timespec{st.stx_btime.tv_sec, st.stx_btime.tv_nsec};
+}
+
 int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
   auto node = find_node(id);
   if (!node) return ESTALE;

@@ -30,6 +30,8 @@ class OpenNodes {
   /// Returns the inode, with its file if it is open.
   std::optional<NodeView> find_node(InodeId id);
   int stat_node(InodeId id, struct stat& st, FileKind& kind);
+  /// When the backing file was created, if its file system records that.
+  std::optional<timespec> birth_time(InodeId id);
   int truncate_node(InodeId id, std::uint64_t size);
   /// What a client's request does to an ordinary file.
   enum class Change {

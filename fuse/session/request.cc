@@ -1,5 +1,7 @@
 #include "fuse/session/request.h"
 
+#include <sys/sysmacros.h>
+
 #include <cerrno>
 #include <csignal>
 #include <cstdlib>
@@ -27,6 +29,29 @@ protocol::OpenOut make_open(const OpenReply& reply) {
 void split_seconds(double timeout_s, std::uint64_t& seconds, std::uint32_t& nanoseconds) {
   seconds = static_cast<std::uint64_t>(timeout_s);
   nanoseconds = static_cast<std::uint32_t>((timeout_s - static_cast<double>(seconds)) * 1e9);
+}
+
+struct statx make_statx(const struct stat& st, const std::optional<timespec>& born) {
+  const auto time = [](const timespec& t) {
+    return statx_timestamp{t.tv_sec, static_cast<std::uint32_t>(t.tv_nsec), 0};
+  };
+  struct statx out{};
+  out.stx_mask = STATX_BASIC_STATS | (born ? STATX_BTIME : 0);
+  out.stx_blksize = static_cast<std::uint32_t>(st.st_blksize);
+  out.stx_nlink = static_cast<std::uint32_t>(st.st_nlink);
+  out.stx_uid = st.st_uid;
+  out.stx_gid = st.st_gid;
+  out.stx_mode = static_cast<std::uint16_t>(st.st_mode);
+  out.stx_ino = st.st_ino;
+  out.stx_size = static_cast<std::uint64_t>(st.st_size);
+  out.stx_blocks = static_cast<std::uint64_t>(st.st_blocks);
+  out.stx_atime = time(st.st_atim);
+  out.stx_btime = time(born.value_or(timespec{}));
+  out.stx_ctime = time(st.st_ctim);
+  out.stx_mtime = time(st.st_mtim);
+  out.stx_rdev_major = major(st.st_rdev);
+  out.stx_rdev_minor = minor(st.st_rdev);
+  return out;
 }
 
 }  // namespace
@@ -88,10 +113,14 @@ bool Request::no_entry(double timeout_s) {
   return answered(timeout_s > 0 ? fuse_reply_entry(take(), &e) : fuse_reply_err(take(), ENOENT));
 }
 
-bool Request::attr(const struct stat& st, double timeout_s) {
+bool Request::attr(const struct stat& st, double timeout_s, const std::optional<timespec>& born) {
   struct stat shown = st;
   shown.st_ino = shown_inode(st.st_ino);
-  return answered(fuse_reply_attr(take(), &shown, timeout_s));
+  if (!is_statx_) return answered(fuse_reply_attr(take(), &shown, timeout_s));
+  protocol::StatxOut out{};
+  split_seconds(timeout_s, out.attr_valid, out.attr_valid_nsec);
+  out.attr = make_statx(shown, born);
+  return answered(fuse_reply_buf(take(), reinterpret_cast<const char*>(&out), sizeof out));
 }
 
 bool Request::open(const OpenReply& reply) {

@@ -6,6 +6,7 @@
 #include <sys/statvfs.h>
 
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <utility>
 
@@ -39,13 +40,20 @@ struct OpenReply {
 /// release any handle or lookup count that the reply carried.
 class Request {
  public:
+  /// The session sets this for the request that the thread has just read.
+  static inline thread_local bool is_next_statx = false;
+
   /// `inode_mask`: see Session::create().
   Request(fuse_req* req, std::uint64_t inode_mask)
-      : req_(req), inode_mask_(inode_mask), flight_(std::exchange(restart::current_flight(), {})) {}
+      : req_(req),
+        inode_mask_(inode_mask),
+        is_statx_(is_next_statx),
+        flight_(std::exchange(restart::current_flight(), {})) {}
   ~Request();
   Request(Request&& other) noexcept
       : req_(std::exchange(other.req_, nullptr)),
         inode_mask_(other.inode_mask_),
+        is_statx_(other.is_statx_),
         flight_(std::exchange(other.flight_, {})) {}
   Request& operator=(Request&&) = delete;
 
@@ -61,6 +69,9 @@ class Request {
   /// True if /proc shows that such a signal is fatal. The caller cannot exit until it has the reply.
   bool is_being_killed() const;
 
+  /// True if the caller asks for the file's creation time too.
+  bool is_statx() const { return is_statx_; }
+
   /// The request's hot restart record.
   const restart::Flight& flight() const { return flight_; }
 
@@ -72,7 +83,10 @@ class Request {
   bool entry(const EntryReply& reply);
   /// Replies that the name does not exist. The kernel may cache this for `timeout_s`.
   bool no_entry(double timeout_s);
-  bool attr(const struct stat& st, double timeout_s);
+  /// `born` is the creation time, or nullopt if the backing file system has none.
+  bool attr(const struct stat& st, double timeout_s, const std::optional<timespec>& born);
+  /// For a file without a backing file, whose only time is that of its last change.
+  bool attr(const struct stat& st, double timeout_s) { return attr(st, timeout_s, st.st_mtim); }
   bool open(const OpenReply& reply);
   bool create(const EntryReply& entry, const OpenReply& open);
   bool data(ByteView bytes);
@@ -91,6 +105,7 @@ class Request {
   }
   fuse_req* req_;
   const std::uint64_t inode_mask_;
+  const bool is_statx_;
   restart::Flight flight_;
 };
 

@@ -21,6 +21,28 @@ off_t size_by_descriptor(int fd) {
   return ::fstat(fd, &st) == 0 ? st.st_size : -1;
 }
 
+/// The creation time in nanoseconds, or -1 if the file has none.
+std::int64_t birth_ns(const std::string& path) {
+  struct statx st{};
+  if (::statx(AT_FDCWD, path.c_str(), AT_SYMLINK_NOFOLLOW, STATX_BASIC_STATS | STATX_BTIME, &st) != 0)
+    return -2;
+  return (st.stx_mask & STATX_BTIME) != 0 ? st.stx_btime.tv_sec * 1'000'000'000 + st.stx_btime.tv_nsec : -1;
+}
+
+TEST_F(AttributesTest, FilesHaveTheirCreationTime) {
+  write_text(at("closed"), "photo");
+  const UniqueFd open(::open(at("open").c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644));
+  ASSERT_EQ(::mkdir(at("directory").c_str(), 0755), 0);
+  ASSERT_EQ(::symlink("closed", at("link").c_str()), 0);
+  const std::array<timespec, 2> long_ago{timespec{1, 0}, timespec{1, 0}};
+  ASSERT_EQ(::utimensat(AT_FDCWD, at("closed").c_str(), long_ago.data(), 0), 0);
+  for (const char* name : {"closed", "open", "directory", "link"}) {
+    const std::int64_t shown = birth_ns(at(name));
+    EXPECT_EQ(shown, requests("STATX") != 0 ? birth_ns(backing(name)) : -1) << name;  // Linux asks since 6.6
+  }
+  EXPECT_EQ(size_by_name(at("closed")), 5);
+}
+
 // The kernel caches the attributes of an unchanged -wal and requests them again after a write.
 TEST_F(AttributesTest, SideFileAttributesAreCachedUntilTheFileChanges) {
   observer_.leave_side_files_alone();
