@@ -123,7 +123,7 @@ Result<int> CapturedDatabase::replace_database(const Op& op, FunctionRef<int()> 
     return dispatch(op, perform);
   }
   // An open WAL can hold the only copy of recent commits, and a move to another file system copies it after
-  // this unlink. The mount sets that WAL aside when a successor appears (decision 0014).
+  // this unlink. The mount sets that WAL aside when a successor appears (docs/internals/identity.md).
   if (op.kind == OpKind::unlink && !context_.is_closed(name() + "-wal")) return dispatch(op, perform);
   TRY_ASSIGN(const int rc, dispatch(op, perform));
   if (rc == 0) TRY(leftover_wal_.discard());

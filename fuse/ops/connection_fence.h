@@ -1,4 +1,5 @@
-// I11: makes the connections to a database fail when it is deleted, renamed or replaced (decision 0014).
+// I11: makes the connections to a database fail when it is deleted, renamed or replaced
+// (docs/internals/identity.md).
 //
 // Their nodes become stale: fstat and writes fail with ESTALE. SQLite calls fstat before it opens or deletes
 // a -wal, -shm or -journal by path, so it cannot reach those of the next database with that name. A stale

@@ -1,5 +1,5 @@
-// The WALs and journals of fenced connections (decision 0014). Each keeps its name until another file takes
-// the database's name, because the user may still move or copy it to the database's new location.
+// The WALs and journals of fenced connections (docs/internals/identity.md). Each keeps its name until another
+// file takes the database's name, because the user may still move or copy it to the database's new location.
 //
 // An extended attribute of the backing file marks it, so that the mark survives restarts and renames of its
 // directory. The mark no longer applies once the file has been written or renamed. Marking a file

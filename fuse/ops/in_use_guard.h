@@ -1,6 +1,6 @@
-// Refuses the operations that SQLite calls unsafe while a database is open (decision 0014, and
-// https://www.sqlite.org/howtocorrupt.html): overwriting or truncating its files, moving or replacing its
-// side files, and renaming a directory above it.
+// Refuses the operations that SQLite calls unsafe while a database is open (docs/internals/identity.md, and
+// https://www.sqlite.org/howtocorrupt.html): overwriting or truncating its files, and moving or replacing its
+// side files.
 #pragma once
 
 #include <functional>

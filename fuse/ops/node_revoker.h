@@ -1,5 +1,5 @@
 // Stops the I/O that bypasses the node: passthrough writes to a -wal, and accesses to a mapped -shm
-// (decision 0014).
+// (docs/internals/identity.md).
 #pragma once
 
 #include <fcntl.h>

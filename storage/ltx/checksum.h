@@ -27,7 +27,7 @@ class Crc64 {
 std::uint64_t hash64(ByteView data, std::uint64_t seed = 0);
 
 /// Checksum of one page: bit 63 | hash64() of the content, with the page number as the seed. Sluice takes
-/// equal checksums for equal content (I3), so this must not be a CRC (decision 0041).
+/// equal checksums for equal content (I3), so this must not be a CRC (docs/internals/capture.md).
 Checksum page_checksum(Pgno pgno, ByteView page);
 
 /// The page checksum of LiteFS and of the LTX library: bit 63 | CRC-64(big-endian page number ‖ content). Use

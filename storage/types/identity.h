@@ -1,5 +1,6 @@
-// An identity (decision 0014) shares its lowest bits with the checksum of the content that it began with. Any
-// copy of a database, such as a backup, can therefore tell whether a transaction has followed.
+// An identity (docs/internals/identity.md) shares its lowest bits with the checksum of the content that it
+// began with. Any copy of a database, such as a backup, can therefore tell whether a transaction has
+// followed.
 #pragma once
 
 #include "storage/types/ids.h"

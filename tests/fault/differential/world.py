@@ -60,7 +60,7 @@ class World:
         self.disconnect(lambda each: each.state is State.CURRENT and not self.may_connect(each.node, each.user, each.name))
 
     def _close_denied_connections(self):
-        """The replica fences an empty file if one of its users may not write the database that arrives (decision 0014)."""
+        """The replica fences an empty file if one of its users may not write the database that arrives (docs/internals/identity.md)."""
         denied = {each.name for each in self.connections.values()
                   if each.state is State.EARLY and each.name in self.oracle.contents and not self.oracle.may_write(each.user, each.name)}
         self.disconnect(lambda each: each.state is State.EARLY and each.name in denied)
