@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "base/os.h"
+#include "storage/backing_guard.h"
 #include "storage/sqlite/database_header.h"
 
 namespace sluice::storage {
@@ -85,7 +86,10 @@ Result<BackfillResult> Checkpointer::backfill_private_wal() {
   const WalWriter::View view = files_.writer().view();
   const std::uint64_t needed = std::uint64_t{view.header.page_count} * view.page_size;
   TRY_ASSIGN(const std::uint64_t size, file_size(files.database(), name_));
-  if (size < needed) TRY(allocate(files.database(), size, needed - size, name_));
+  if (size < needed) {
+    const BackingGuard::OwnWrite own(files.access().guard(), files.database());
+    TRY(allocate(files.database(), size, needed - size, name_));
+  }
 
   const Result<void> locked = readers_excluded_ ? Result<void>() : files.lock_exclusive(kBackfillAttemptMs);
   if (locked.has_error() && locked.error().code == Errc::busy) {

@@ -4,6 +4,7 @@
 
 #include "base/check.h"
 #include "base/os.h"
+#include "storage/backing_guard.h"
 #include "storage/wal/fresh_wal.h"
 
 namespace sluice::storage {
@@ -56,6 +57,7 @@ Result<void> Replacement::write(ImageFile& image, std::uint32_t commit) {
     const auto n = static_cast<std::size_t>(std::min<std::uint64_t>(piece.size(), size - at));
     const Pgno first(static_cast<std::uint32_t>(at / page_size_ + 1));
     TRY(image.read(first, ByteSpan(piece).first(n)));
+    const BackingGuard::OwnWrite own(files_.access().guard(), files_.database());
     TRY(write_full(files_.database(), at, ByteView(piece).first(n), files_.name()));
     at += n;
   }
