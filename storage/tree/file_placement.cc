@@ -86,10 +86,12 @@ Result<void> FilePlacement::put(const std::string& path, ManifestEntry& entry,
     entry.content = own.content;
     return {};
   }
-  if (const auto st = placement.store.stat(own.names.front());
-      st && (st->st_uid != entry.uid || st->st_gid != entry.gid || (st->st_mode & 07777) != entry.mode))
-    FileTable::note_change_in_place(own.file);
+  const auto st = placement.store.stat(own.names.front());
+  const bool has_new_rights =
+      st && (st->st_uid != entry.uid || st->st_gid != entry.gid || (st->st_mode & 07777) != entry.mode);
+  if (has_new_rights) FileTable::note_change_in_place(own.file);
   TRY(set_attributes(locate(own.names.front()), own.has_changed()));
+  if (has_new_rights) table.note_unsynced(own.names.front());  // I5: the manifest's sync covers them
   if (std::ranges::count(own.names, path) == 0) TRY(give_name(own, path, is_leaving));
   entry.content = table.set_version_if_same_content(own.file, entry.file).content;
   if (placement.access == nullptr) return {};
@@ -149,8 +151,7 @@ Result<void> FilePlacement::remove(const std::string& path) const {
   });
 }
 
-Result<void> FilePlacement::quarantine(const std::string& path, const std::string& reason,
-                                       bool is_unacknowledged) const {
+Result<std::string> FilePlacement::prepare_lost_found(const std::string& path, bool is_unacknowledged) const {
   Store& store = placement.store;
   // One directory for each second keeps the files of a failover together, under their own paths.
   const std::string directory = store.lost_found_dir() +
@@ -163,6 +164,22 @@ Result<void> FilePlacement::quarantine(const std::string& path, const std::strin
     target = fmt::format("{}-{}/{}", directory, n, path);
   }
   TRY(store.fs().make_directories(parent_directory(target)));
+  return target;
+}
+
+Result<void> FilePlacement::keep_unacknowledged(const std::string& path) const {
+  FileSystem& fs = placement.store.fs();
+  TRY_ASSIGN(const std::string target, prepare_lost_found(path, true));
+  if (const int err = confined::link(locate(path), fs.locate(target)))
+    return errno_error("link " + path, err);
+  LOG_INFO("{}: a crash has interrupted its change; the new content is in {}", path, target);
+  return fs.sync_directory(parent_directory(target));
+}
+
+Result<void> FilePlacement::quarantine(const std::string& path, const std::string& reason,
+                                       bool is_unacknowledged) const {
+  Store& store = placement.store;
+  TRY_ASSIGN(const std::string target, prepare_lost_found(path, is_unacknowledged));
   const FileTable::View file = store.files().find(path);
   // The state changes first, because a close takes any other file without a name for a removed one.
   if (file.names.size() == 1) store.files().apply(file, FileEvent::discard);

@@ -37,8 +37,13 @@ struct FilePlacement {
   /// of it unless `is_unacknowledged`: no close or fsync of its content has succeeded.
   Result<void> quarantine(const std::string& path, const std::string& reason,
                           bool is_unacknowledged = false) const;
+  /// Gives the file another name in DATA/lost+found/, of which the status does not warn. The caller then
+  /// takes all its names in the tree.
+  Result<void> keep_unacknowledged(const std::string& path) const;
 
  private:
+  /// Returns an unused path for `path` in DATA/lost+found/, whose directory exists.
+  Result<std::string> prepare_lost_found(const std::string& path, bool is_unacknowledged) const;
   /// Runs `change`, which takes the name `path` from its inode, and returns 0 or an errno.
   Result<void> displace(const std::string& path, FunctionRef<int()> change) const;
   confined::Path locate(const std::string& path) const;

@@ -21,6 +21,7 @@
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/own_access.h"
+#include "storage/tree/start_repairs.h"
 #include "storage/types/database_name.h"
 #include "storage/walk_tree.h"
 
@@ -181,15 +182,28 @@ Result<bool> detect_power_failure(Store& store, bool is_hot_restart) {
 struct FoundFile {
   FilePtr file;
   std::uint64_t id = 0;
+  std::uint64_t former_id = 0;    ///< differs from `id` if another inode has it too
+  bool has_listed_stamp = false;  ///< it has the size and the time of its first name's entry
   bool has_listed_bytes = false;  ///< it begins with the content that the manifest lists for its first name
 };
 
-/// Returns the files that the manifest does not list with their size and modification time. `links` receives
-/// the names of each file after its first one.
-Result<std::vector<FoundFile>> track_files(Store& store, bool has_lost_power,
-                                           std::vector<std::string>& links) {
+/// What adopt_files() has learnt about the backing tree.
+struct Survey {
+  bool is_hot_restart = false;
+  bool has_lost_power = false;
+  std::vector<FoundFile> found{};      ///< the files that may not be their listed version
+  std::set<FilePtr> short_of_bytes{};  ///< those of them that do not begin with their listed bytes
+  std::set<std::string> damaged{};     ///< see find_damaged_files()
+  std::vector<std::string> listed{};   ///< the names of the manifest's ordinary files
+  std::vector<std::string> added{};    ///< the names of unlisted files that have bytes
+  std::vector<std::string> waiting{};  ///< the names that may need an entry, depending on the mount's clients
+  std::map<std::string, std::uint64_t> doubtful_rights{};  ///< see restore_rights()
+};
+
+/// Fills Survey::found and Survey::doubtful_rights. The names of each file after its first one are `waiting`.
+Result<void> track_files(Store& store, Survey& survey) {
   FileTable& table = store.files();
-  std::vector<FoundFile> unknown;
+  std::vector<FoundFile>& unknown = survey.found;
   std::unordered_set<std::uint64_t> ids;
   std::unordered_map<ino_t, std::string> linked;
   std::string directory;
@@ -209,31 +223,29 @@ Result<std::vector<FoundFile>> track_files(Store& store, bool has_lost_power,
       return {};
     const ManifestEntry listed = store.manifest().find(path);
     // The size and the time can reach the disk without the content.
-    const bool is_in_doubt = is_marked_as_lacking(listed) ||
-                             (has_lost_power && (store.manifest_file().unsynced_at_load().contains(path) ||
-                                                 is_marked_as_overwritten(marks, listed.file.id)));
-    const bool is_unchanged = !is_in_doubt && listed.is_file() &&
-                              listed.file.modified_ns == modified_ns_of(st) &&
-                              listed.file.size == static_cast<std::uint64_t>(st.st_size);
+    const bool is_unsynced = survey.has_lost_power && store.manifest_file().unsynced_at_load().contains(path);
+    const bool is_in_doubt = is_marked_as_lacking(listed) || is_unsynced ||
+                             (survey.has_lost_power && is_marked_as_overwritten(marks, listed.file.id));
+    const bool has_listed_stamp = listed.is_file() && listed.file.modified_ns == modified_ns_of(st) &&
+                                  listed.file.size == static_cast<std::uint64_t>(st.st_size);
+    const bool is_unchanged = !is_in_doubt && has_listed_stamp;
     if (!is_unchanged && !is_ordinary_file(store, path)) return {};
-    // A replica can have crashed between a chmod and the saving of its entry, which a failover may undo.
     const bool has_other_rights = (st.st_mode & 0777) != with_own_access(listed.mode, st) ||
                                   (::geteuid() == 0 && (st.st_uid != listed.uid || st.st_gid != listed.gid));
-    if (listed.is_file() && store.last_role() == Role::replica && has_other_rights &&
-        read_file_id(store.fs().locate(backing)) == listed.file.id)
-      ignore_error(set_owner_and_mode(store.fs().locate(backing), listed), "the next start tries again");
+    if (listed.is_file() && store.last_role() == Role::replica && (has_other_rights || is_unsynced))
+      survey.doubtful_rights[path] = read_file_id(store.fs().locate(backing));
     if (st.st_nlink > 1 && !linked.try_emplace(st.st_ino, path).second) {
       table.link(linked[st.st_ino], path, [] { return 0; });
-      links.push_back(path);
+      survey.waiting.push_back(path);
       return {};
     }
-    FileVersion version = listed.file;
-    if (is_unchanged && !ids.insert(version.id).second)
-      version.id = random_u64();  // a copy has split a hard link
-    if (is_unchanged)
-      table.adopt(path, st.st_ino, version);
+    if (is_unchanged && ids.insert(listed.file.id).second)
+      table.adopt(path, st.st_ino, listed.file);
     else if (const FilePtr file = table.track(path, st.st_ino))
-      unknown.push_back({file});
+      unknown.push_back(
+          {.file = file,
+           .former_id = is_unchanged ? listed.file.id : read_file_id(store.fs().locate(backing)),
+           .has_listed_stamp = has_listed_stamp});
     return {};
   }));
   // The manifest may lack a rename, so the inode's own id counts first. A copy of a file can have the same
@@ -241,13 +253,13 @@ Result<std::vector<FoundFile>> track_files(Store& store, bool has_lost_power,
   const auto claim = [&ids](FoundFile& found, std::uint64_t id) {
     if (found.id == 0 && id != 0 && ids.insert(id).second) found.id = id;
   };
-  for (FoundFile& found : unknown)
-    claim(found, read_file_id(store.locate(table.view(found.file).names.front())));
+  std::ranges::stable_partition(unknown, &FoundFile::has_listed_stamp);
+  for (FoundFile& found : unknown) claim(found, found.former_id);
   for (FoundFile& found : unknown) {
     claim(found, store.manifest().find(table.view(found.file).names.front()).file.id);
     claim(found, random_u64());
   }
-  return unknown;
+  return {};
 }
 
 void hash_found_file(Store& store, FoundFile& found, bool is_hot_restart) {
@@ -331,28 +343,21 @@ bool is_unlisted(const Manifest& manifest, const std::string& path) {
          manifest.find(manifest_parent(path)).type == EntryType::directory;
 }
 
-/// What adopt_files() has learnt about the backing tree.
-struct Survey {
-  bool is_hot_restart = false;
-  bool has_lost_power = false;
-  std::vector<FoundFile> found{};      ///< the files that do not have their listed size and time
-  std::set<FilePtr> short_of_bytes{};  ///< those of them that do not begin with their listed bytes
-  std::set<std::string> damaged{};     ///< see find_damaged_files()
-  std::vector<std::string> listed{};   ///< the names of the manifest's ordinary files
-  std::vector<std::string> added{};    ///< the names of unlisted files that have bytes
-  std::vector<std::string> waiting{};  ///< the names that may need an entry, depending on the mount's clients
-};
-
 /// Enters all ordinary files in the FileTable. Each is then `unchanged`, or `found` with a new version.
 Result<Survey> survey_files(Store& store, bool is_hot_restart) {
   Survey survey{.is_hot_restart = is_hot_restart};
   TRY_ASSIGN(survey.has_lost_power, detect_power_failure(store, is_hot_restart));
-  TRY_ASSIGN(survey.found, track_files(store, survey.has_lost_power, survey.waiting));
+  TRY(track_files(store, survey));
   if (survey.found.size() > 1000) LOG_INFO("reading {} new or changed files", survey.found.size());
   TRY(for_each_in_parallel(survey.found.size(), [&](std::size_t i) -> Result<void> {
     hash_found_file(store, survey.found[i], is_hot_restart);
     return {};
   }));
+  // After a hot restart, clients may have either inode open, and the stream finishes the change.
+  for (const FoundFile& found : survey.found)
+    if (!is_hot_restart && found.former_id != 0 && found.former_id != found.id)
+      TRY(rejoin_twin(store, found.file, found.former_id));
+  restore_rights(store, survey.doubtful_rights);
   for (const FoundFile& found : survey.found)
     if (!found.has_listed_bytes) survey.short_of_bytes.insert(found.file);
   store.manifest().for_each([&survey](const std::string& path, const ManifestEntry& entry) {

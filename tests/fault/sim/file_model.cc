@@ -118,11 +118,8 @@ std::string FileModel::difference(const Tree& tree, const Names& names) const {
     if (found == tree.end()) return path + " is lost";
     const TreeEntry& entry = found->second;
     if (entry.type != inode.type) return path + " has the wrong type";
-    if (entry.first_name != first_names.try_emplace(number, path).first->second) {
-      if (!inode.may_be_split || names.at(entry.first_name) != number)
-        return path + " has the wrong hard links";
-      meet_limit("two hard links to one file can become two separate files");
-    }
+    if (entry.first_name != first_names.try_emplace(number, path).first->second)
+      return path + " has the wrong hard links";
     if (!inode.allows(entry.content)) {
       std::string text = path + " has the wrong content, and not";
       for (const std::string& content : inode.contents) text += ' ' + describe(content);
@@ -139,9 +136,6 @@ bool FileModel::accepts(const FileCall& call) const {
   const std::optional<FileType> type = type_of(call.path);
   const std::optional<FileType> replaced = type_of(call.other);
   const bool is_database = type && inodes_[*find(call.path)].is_database();
-  for (const std::string& path : {call.path, call.other})
-    if (const auto number = find(path); number && inodes_[*number].may_be_split)
-      return false;  // until adopt()
   if (call.kind != Kind::commit && has_interrupted_commit(call.path)) return false;
   if (call.has_two_names() && has_interrupted_commit(call.other)) return false;
   switch (call.kind) {
@@ -218,12 +212,6 @@ void FileModel::allow_empty_directories(const FileCall& rename) {
     }
     states_.push_back(both);
   }
-}
-
-void FileModel::allow_split_links() {
-  for (const Names& names : states_)
-    for (const auto& [path, number] : names)
-      inodes_[number].may_be_split |= std::ranges::count(names, number, &Names::value_type::second) > 1;
 }
 
 bool FileModel::give_up(const std::string& path) {

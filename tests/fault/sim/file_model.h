@@ -36,7 +36,6 @@ class FileModel {
     /// The content of the last successful close or fsync, and the content after each later write.
     std::set<std::string> contents{""};
     bool may_be_absent = false;  ///< it is new, and no close or fsync has succeeded
-    bool may_be_split = false;   ///< it had several names when all nodes lost their power
     bool may_be_torn = false;    ///< its writer's node has lost its power
 
     bool allows(const std::string& content) const;
@@ -57,8 +56,6 @@ class FileModel {
   void apply(const FileCall& call, bool is_certain);
   /// Call after apply() for a rename that the end of its node has interrupted.
   void allow_empty_directories(const FileCall& rename);
-  /// Call when all nodes have lost their power at once.
-  void allow_split_links();
   /// Removes a file that a node has reported as damaged or missing. Returns false, and changes nothing,
   /// unless its writer has lost its power or the file may have been removed.
   bool give_up(const std::string& path);

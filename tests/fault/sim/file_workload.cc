@@ -277,7 +277,6 @@ void FileWorkload::drop_dead_writers() {
   for (const Writer& writer : writers_)
     if (writer.has_changed && writer.machine->dead) interrupted_writes_.insert(writer.inode);
   if (std::exchange(has_lost_all_power_, false)) {
-    model_.allow_split_links();
     // The replicas may have been placing a version that no call has confirmed.
     for (const auto inode : interrupted_writes_) model_.inode(inode).may_be_torn = true;
   }
