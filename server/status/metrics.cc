@@ -201,8 +201,16 @@ void add_latencies(Families& m, const NodeStatus& s) {
     m.histogram("sluice_proxy_wait_seconds", "Time for which the proxy held a request.", s.proxy->waits);
 }
 
-void add_backup(Families& m, const backup::BackupStatus& b) {
-  const Labels url = {{"url", clean_utf8(b.url)}};
+/// A URL without its options can be the same for two stores. Their positions then tell them apart.
+Labels backup_labels(const std::vector<backup::BackupStatus>& all, std::size_t index) {
+  const auto label_of = [](const backup::BackupStatus& one) { return clean_utf8(one.url); };
+  Labels labels = {{"url", label_of(all[index])}};
+  if (std::ranges::count(all, label_of(all[index]), label_of) > 1)
+    labels.push_back({"store", std::to_string(index + 1)});
+  return labels;
+}
+
+void add_backup(Families& m, const backup::BackupStatus& b, const Labels& url) {
   m.gauge("sluice_backup_lag_seconds", "Age of the oldest change that the backup lacks.", url,
           to_seconds(b.lag_ms));
   m.gauge("sluice_backup_failing",
@@ -238,7 +246,7 @@ std::string metrics_text(const NodeStatus& s) {
           s.file_problems.size());
   m.gauge("sluice_diverged", "Reports of diverged transactions in lost+found.", {}, s.diverged.size());
   if (s.election) add_election(m, *s.election);
-  for (const backup::BackupStatus& b : s.backups) add_backup(m, b);
+  for (std::size_t i = 0; i < s.backups.size(); ++i) add_backup(m, s.backups[i], backup_labels(s.backups, i));
   if (s.proxy) add_proxy(m, *s.proxy);
   if (s.application)
     m.gauge("sluice_application_failing", "1 while this node's application stays down.", {},
