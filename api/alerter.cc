@@ -9,6 +9,7 @@
 #include "base/os.h"
 #include "base/subprocess.h"
 #include "config/config.h"
+#include "net/json_text.h"
 
 namespace sluice {
 namespace {
@@ -19,6 +20,23 @@ constexpr auto kLookInterval = std::chrono::seconds(10);
 constexpr auto kDeliveryLimit = std::chrono::seconds(30);
 constexpr std::size_t kLongestReport = 4000;  // ntfy takes 4,096 bytes
 
+/// What is wrong with the answer to a heartbeat; empty if the receiver has taken it. It does not quote the
+/// body, which may repeat the secret URL.
+std::string fault_of_answer(const net::Url& url, const net::HttpResponse& answer) {
+  if (answer.status / 100 != 2) return fmt::format("answers with status {}", answer.status);
+  const std::string body = boost::trim_copy(answer.body);
+  // The hosted Healthchecks answers 200 also to a ping that it ignores, and adds the reason to its "OK".
+  if (body == "OK (not found)") return "knows no check with that URL";
+  if (body.starts_with("OK (")) return "has ignored the heartbeat, for example because of its rate limit";
+  if (boost::istarts_with(body, "<!doctype html") || boost::istarts_with(body, "<html"))
+    return "answers with a web page, so that is not the URL for heartbeats";
+  // Uptime Kuma always says whether it has taken one. Other receivers answer with any text, or none.
+  const boost::json::value json = net::parse_json(body);
+  const boost::json::value* const ok = json.is_object() ? json.get_object().if_contains("ok") : nullptr;
+  const bool is_taken = ok != nullptr ? *ok != false : url.path.find("/api/push/") == std::string::npos;
+  return is_taken ? "" : "does not confirm the heartbeat";
+}
+
 Result<void> send_heartbeat(net::HttpClient& client, const net::HttpRequest& request) {
   TRY_ASSIGN(const net::Url url, net::parse_url(request.url));
   const auto answer = client.send(request, deadline_in(kDeliveryLimit));
@@ -26,9 +44,8 @@ Result<void> send_heartbeat(net::HttpClient& client, const net::HttpRequest& req
     return make_error(
         answer.error().code,
         boost::replace_all_copy(answer.error().message, net::redact_url(request.url), url.authority));
-  if (answer->status / 100 == 2) return {};
-  return make_error(Errc::invalid_argument,
-                    fmt::format("{} answers with status {}", url.authority, answer->status));
+  const std::string fault = fault_of_answer(url, *answer);
+  return fault.empty() ? Result<void>() : make_error(Errc::invalid_argument, url.authority + " " + fault);
 }
 
 Result<void> run_alert_command(const std::string& command, const std::string& report,

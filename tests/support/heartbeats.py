@@ -14,6 +14,7 @@ class Heartbeats:
     def __init__(self, host="127.0.0.1"):
         self.signals = []
         self.status = 200
+        self.answer = b"OK"
         receiver = self
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -24,6 +25,7 @@ class Heartbeats:
                     receiver.signals.append(body if self.path.endswith("/fail") else None)
                 self.send_response(receiver.status if is_known else 404)
                 self.end_headers()
+                self.wfile.write(receiver.answer)
 
             do_POST = do_GET
 

@@ -163,6 +163,16 @@ class Receivers(AlertCase):
             self.assertNotIn(SECRET.encode(), node.get(path)[1])
         self.assertNotIn(SECRET, node.log_tail(1000).split("\n", 1)[1])  # the test has logged the command line
 
+    def test_status_200_is_no_delivery_if_its_body_says_otherwise(self):
+        node = self.server()
+        answers = {b"OK (not found)": "knows no check", b"OK (rate limited)": "has ignored", b'{"ok":false}': "does not confirm",
+                   b"<!DOCTYPE html>": "a web page"}
+        for answer, cause in answers.items():
+            self.heartbeats.answer = answer
+            wait_until(lambda cause=cause: cause in node.get("/v1/cluster")[1].decode(), 30, cause)
+        self.heartbeats.answer = b'{"ok":true}'
+        self.await_kinds(node)
+
     def test_ntfy_gets_the_report(self):
         address = f"127.0.0.1:{free_port()}"
         ntfy = subprocess.Popen([*DIE_WITH_PARENT, program("ntfy", "ntfy"), "serve", "--listen-http", address, "--log-level", "error"])
