@@ -5,6 +5,7 @@
 #include <regex>
 #include <sstream>
 
+#include "backup/store/backup_url.h"
 #include "base/clock.h"
 #include "config/setters.h"
 #include "config/time_phrase.h"
@@ -17,9 +18,8 @@ Message set_backup_urls(Config& c, const std::string& v) {
   c.backup.first_url = v.substr(0, v.find('\n'));
   std::istringstream lines(v);
   for (std::string url; std::getline(lines, url);) {
-    auto location = backup::Location::parse(url);
+    auto location = backup::parse_root_url(url);
     if (location.has_error()) return location.error().message;
-    location->is_root = true;
     c.backup.locations.push_back(std::move(*location));
   }
   return std::nullopt;
@@ -27,9 +27,8 @@ Message set_backup_urls(Config& c, const std::string& v) {
 
 template <std::optional<backup::Location> BackupConfig::* field>
 Message set_source_url(Config& c, const std::string& v) {
-  auto location = backup::Location::parse(v);
+  auto location = backup::parse_root_url(v);
   if (location.has_error()) return location.error().message;
-  location->is_root = true;
   c.backup.*field = std::move(*location);
   return std::nullopt;
 }

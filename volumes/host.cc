@@ -4,6 +4,7 @@
 
 #include <cstdlib>
 
+#include "backup/store/backup_url.h"
 #include "base/input_file.h"
 #include "base/os.h"
 #include "net/bucket/signature.h"
@@ -58,9 +59,7 @@ Result<Config> VolumeHost::shared_config() const {
 Result<std::string> VolumeHost::node_config_text(const std::string& name, unsigned generation,
                                                  Settings more) const {
   TRY_ASSIGN(const Config shared, shared_config());
-  const std::string url = fmt::format(
-      "{}/{}/{}", shared.backup.first_url.substr(0, shared.backup.first_url.find_last_not_of('/') + 1), name,
-      generation);
+  const std::string url = backup::url_below(shared.backup.first_url, fmt::format("{}/{}", name, generation));
   more.insert({{"name", name},
                {"volume", "true"},
                {"backup.url", url},

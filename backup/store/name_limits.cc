@@ -18,10 +18,10 @@ constexpr std::size_t kMostBlobSegments = 61;
 /// The longest key below a database's directory.
 constexpr std::string_view kLongestObject = "/ltx/9/0000000000000001-0000000000000001.ltx";
 
-/// MinIO trims white space before it looks for "." and "..", and some versions also split at backslashes.
+/// MinIO trims white space before it looks for "." and "..".
 bool resembles_dots(const std::string& key) {
   std::vector<std::string> parts;
-  boost::split(parts, key, boost::is_any_of("/\\"));
+  boost::split(parts, key, boost::is_any_of("/"));
   return std::ranges::any_of(parts, [](const std::string& part) {
     const std::string trimmed = boost::trim_copy(part);
     return trimmed == "." || trimmed == "..";
@@ -60,8 +60,11 @@ Result<void> check_fits(const Location& location, std::string_view database_name
     return refusal(Errc::invalid_argument, "has a control, private or special character of Unicode");
   if (location.scheme == "gs" && key.starts_with(".well-known/acme-challenge/"))
     return refusal(Errc::invalid_argument, "begins with .well-known/acme-challenge");
+  // SeaweedFS stores it as a slash, which would mix the objects of two databases.
+  if (location.scheme == "s3" && own.find('\\') != std::string::npos)
+    return refusal(Errc::invalid_argument, "has a backslash");
   if (location.scheme == "s3" && resembles_dots(own))
-    return refusal(Errc::invalid_argument, "has . or .. between spaces or backslashes");
+    return refusal(Errc::invalid_argument, "has . or .. between spaces");
   return {};
 }
 

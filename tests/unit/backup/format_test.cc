@@ -2,6 +2,7 @@
 #include <gmock/gmock.h>
 
 #include "backup/archive/database_point.h"
+#include "backup/store/backup_url.h"
 #include "backup/store/location.h"
 #include "backup/store/name_limits.h"
 #include "base/timestamp.h"
@@ -99,7 +100,7 @@ TEST(Location, NameMayFollowTheOptions) {
     EXPECT_EQ(location.url(), "s3://b/p/a/x.db") << url;
     EXPECT_EQ(location.option("endpoint"), "http://h:9000") << url;
   }
-  EXPECT_EQ(Location::parse("file:///a%20b//100%/").value().path, "/a%20b/100%");
+  EXPECT_EQ(Location::parse("file:///a b//100%/").value().path, "/a b/100%");
   EXPECT_EQ(Location::parse("file:///a%20b/").value().path, "/a b");
 }
 
@@ -110,6 +111,49 @@ TEST(Location, MistakesGetARemedy) {
   EXPECT_THAT(Location::parse("s3://key:secret@b/p").error().message, ::testing::Not(HasSubstr("secret")));
   for (const char* url : {"s3://", "s3://b/../p", "file:///", "s3://b?force-path-style=1"})
     EXPECT_TRUE(Location::parse(url).has_error()) << url;
+}
+
+TEST(Location, PastedTextIsRefusedWithItsCause) {
+  const std::pair<const char*, const char*> cases[] = {
+      {"s3://b/p ", "a space"},
+      {" s3://b/p", "a space"},
+      {"s3://b/p /app.db", "a space"},
+      {"s3://b/p ?region=r", "a space"},
+      {"file:///backups/p ", "%20"},
+      {"s3://b/p\r", "carriage return"},
+      {"s3://b/p\t", "control character"},
+      {"s3://b/p\u00a0", "%C2%A0"},
+      {"\ufeffs3://b/p", "invisible"},
+      {"s3://b/p # production", "comment"},
+      {"s3://b/p#top", "fragment"},
+      {"s3://b/p\"", "at the end"},
+      {"s3://b/p/*", "at the end"},
+      {"s3://b/p,s3://c/p", "second URL"},
+      {"s3://b/${STAGE}/p", "variable"},
+      {"s3://b/p&region=r", "begin with ?"},
+      {"s3://b/a%20b/100%", "%25"},
+      {"s3://b/p?region=r&region=s", "two values"},
+      {"s3://b/p?endpoint=https://h/b", "the name of the bucket"},
+      {"abs://a@b/p?endpoint=http://h:10000/a", "the name of the account"},
+      {"s3://b/p?endpoint=https://h/s3", "followed by a path"},
+      {"https://s3.console.aws.amazon.com/s3/buckets/b?prefix=p/", "console"}};
+  for (const auto& [url, cause] : cases) {
+    const auto location = parse_root_url(url);
+    ASSERT_TRUE(location.has_error()) << url;
+    EXPECT_THAT(location.error().message, HasSubstr(cause)) << url;
+  }
+}
+
+TEST(Location, EscapesReachEveryFolder) {
+  EXPECT_EQ(parse_root_url("s3://b/p%20/%0D%23%2A").value().path, "p /\r#*");
+  EXPECT_EQ(parse_root_url("s3://b//my backup/b/?endpoint=https://h/").value().path, "my backup/b");
+}
+
+TEST(Location, PathBelowAUrlKeepsItsOptions) {
+  EXPECT_EQ(url_below("s3://b/p/", "b/1"), "s3://b/p/b/1");
+  EXPECT_EQ(url_below("s3://b/p/?endpoint=http://h/", "b/1"), "s3://b/p/b/1?endpoint=http://h");
+  EXPECT_EQ(url_below("s3://b?ca-file=/etc/ca", "b/1"), "s3://b/b/1?ca-file=/etc/ca");
+  EXPECT_EQ(parse_root_url(url_below("s3://b/p?region=r/q", "b/1")).value().path, "p/q/b/1");
 }
 
 TEST(Location, StoreCarriesOnlyNamesWhoseKeysFit) {
@@ -134,6 +178,7 @@ TEST(Location, StoreCarriesOnlyNamesWhoseKeysFit) {
   EXPECT_EQ(verdict("abs://a@b", "a\xef\xbf\xbf"), "invalid argument");
   EXPECT_EQ(verdict("abs://a@b", "a\xc2\x81\xee\x80\x80\\."), "fits");
   EXPECT_EQ(verdict("abs://a@b", std::string(86, '\\')), "too large");
+  EXPECT_EQ(verdict("s3://b", "a\\b"), "invalid argument");
   EXPECT_EQ(verdict("s3://b", ".. /a"), "invalid argument");
   EXPECT_EQ(verdict("gs://b", ".well-known/acme-challenge/a"), "invalid argument");
 }
