@@ -504,8 +504,9 @@ Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& cata
   const Txid base = before && after && own.page_size == point.page_size ? before->txid : Txid(0);
   TRY(download_pages(state, base, plan_difference(catalog, base, point)));
   if (state.from.checksum == kEmptyChecksum && !storage::manifest_parent(name).empty()) {
-    if (Tree tree; read_tree(*remote_, kLatestTree, tree).has_value())
-      state.directories = std::move(tree.entries);
+    Tree tree;
+    TRY(read_tree(*remote_, kLatestTree, tree));
+    state.directories = std::move(tree.entries);
     std::erase_if(state.directories, [&name](const auto& entry) {
       return entry.second.type != storage::EntryType::directory || !name.starts_with(entry.first + "/");
     });

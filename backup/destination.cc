@@ -87,7 +87,10 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
       board_(remote_->url(), local.clock()),
       uploads_(local, *remote_, context_, recorder_, board_,
                {[this] { return prepare(); }, [this](const std::string& name) { uploaded(name); },
-                [this](const std::string& name) { changed(name); }}),
+                [this](const std::string& name) { changed(name); },
+                [this](const std::string& name) {
+                  if (!heartbeats_.lists(name)) schedule(Chore::heartbeat, short_delay());
+                }}),
       maintenance_("backup-merge", kMaintenanceThreads, [this](const std::string& name) { maintain(name); }),
       chores_("backup-chores", kChoreThreads,
               [this](const std::string& key) { run_chore(static_cast<Chore>(key.front())); }) {
@@ -659,6 +662,9 @@ Result<void> Destination::write_heartbeat(HeartbeatWriter::When when) {
 
 HeartbeatWriter::Ends Destination::ends() const {
   HeartbeatWriter::Ends all;
+  // A restore must not succeed without a database that the store keeps refusing.
+  for (const std::string& name : board_.failing(StatusBoard::Work::upload))
+    if (!name.empty() && !uploads_.head(name)) all[name] = kNotUploaded;
   for (const auto& [name, head] : uploads_.heads()) all[name] = end_of_database(head);
   if (tree_.uploaded_identity() != 0) all[""] = end_of_files();
   return all;
@@ -945,29 +951,29 @@ Result<std::optional<DatabasePoint>> Destination::delete_if_lost(const std::stri
   TRY_ASSIGN(const Catalog catalog, archive.list());
   if (catalog.empty()) return nothing;
   auto object = catalog.objects().rbegin();
-  auto read = archive.read_point(*object);
-  if (read.has_error() && is_outage(read.error())) return read.error();
+  TRY_ASSIGN(std::optional<DatabasePoint> read, if_intact(archive.read_point(*object)));
   // If the name appears after this check, its uploader competes for the same TXIDs (I15).
   if (!is_absent(name) || local_.is_damaged(name)) return nothing;
   const std::int64_t now_ms = local_.clock().wall_ms();
   TRY_ASSIGN(const bool was_unrestorable, was_recovered(name, kUnrestorable));
-  if (was_unrestorable && (read.has_error() || !read->is_deletion())) {
+  if (was_unrestorable && (!read || !read->is_deletion())) {
     if (!take_over)
       return make_error(Errc::corrupt,
                         "the recovery could not restore it; restore an earlier point with --in-place, "
                         "or run `sluice repair backup` to record its deletion");
-    while (read.has_error() && !is_outage(read.error()) && ++object != catalog.objects().rend())
-      read = archive.read_point(*object);
+    while (!read && ++object != catalog.objects().rend()) {
+      TRY_ASSIGN(read, if_intact(archive.read_point(*object)));
+    }
+    // A deletion needs no real size.
     DatabasePoint last =
-        value_or(read, DatabasePoint{.txid = {}, .page_size = 4096, .pages = 1, .origin = {}},
-                 "a deletion needs no real size");
+        read.value_or(DatabasePoint{.txid = {}, .page_size = 4096, .pages = 1, .origin = {}});
     last.txid = catalog.head();
     last.origin = last.origin.value_or(Origin{});
     last.origin->log_txid = Txid(1);  // see DatabasePoint::is_loss()
     TRY_ASSIGN(last, repeat_point(archive, last, PointKind::deletion, now_ms));
     return std::optional(last);
   }
-  if (read.has_error()) return nothing;
+  if (!read) return nothing;
   DatabasePoint head = *read;
   if (head.is_deletion()) {
     schedule_maintenance(name, now_ms);

@@ -41,9 +41,8 @@ std::string deferred_list_path(const storage::Store& local) {
 // A recovery takes the latest commits all the same, because nothing could bring them back once it has gone
 // on.
 Result<void> warn_of_unfinished_upload(ObjectStore& store) {
-  const auto history = read_history(store);
-  if (history.has_error()) return is_outage(history.error()) ? history.error() : Result<void>();
-  if (history->has_unfinished_upload && !history->points.empty())
+  TRY_ASSIGN(const std::optional<History> history, if_intact(read_history(store)));
+  if (history && history->has_unfinished_upload && !history->points.empty())
     LOG_WARN(
         "a large upload to {} had not finished, so the databases and the files may not be from one moment; "
         "{} returns to the last complete state",

@@ -174,6 +174,7 @@ void UploadQueue::run(const std::string& name) {
     if (done.has_error() || entry->waiting_since) scheduler_.schedule(name, entry->not_before);
     ended_.notify_all();
   }
+  if (done.has_error() && !is_outage(done.error())) hooks_.failed(name);
   if (was_active || lacks_space(done)) hooks_.maintain(name);
   if (head && !recorder_.has(name, version_of(head))) hooks_.needs_cut(name);
 }

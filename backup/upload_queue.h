@@ -27,6 +27,8 @@ class UploadQueue {
     std::function<void(const std::string& name)> maintain;
     /// Runs if a database's backup has a version that no cut has.
     std::function<void(const std::string& name)> needs_cut;
+    /// Runs if an upload has failed, although the store answers.
+    std::function<void(const std::string& name)> failed = [](const std::string&) {};
   };
   /// The references outlive it.
   UploadQueue(storage::Store& local, ObjectStore& remote, const UploadContext& context,

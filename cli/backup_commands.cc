@@ -156,8 +156,8 @@ Result<std::string> describe_files(const host::InterruptibleStore::Root& root) {
     files += entry.is_file() ? 1u : 0u;
     bytes += static_cast<double>(entry.file.size);
   }
-  const Bytes verified = value_or(root.store->get(backup::kInternalDirectory + "verified"), {},
-                                  "the listing then omits the verification");
+  TRY_ASSIGN(const auto record, backup::if_intact(root.store->get(backup::kInternalDirectory + "verified")));
+  const Bytes verified = record.value_or(Bytes());
   std::string text = fmt::format("\nFiles: {} of {}", files, human_bytes(bytes));
   if (oldest_ms != 0)
     text +=
@@ -242,7 +242,7 @@ Result<bool> verify_latest(const host::InterruptibleStore& store) {
                                  format_utc(replayed->point.timestamp_ms), to_hex(replayed->checksum.value()),
                                  skipped->empty() ? "" : "; ", *skipped));
   }
-  if (is_from_sluice) host::warn_of_incomplete_copy(root);
+  if (is_from_sluice) TRY(host::warn_of_incomplete_copy(root));
   return intact;
 }
 

@@ -37,7 +37,8 @@ Result<bool> LocalMachine::has_backup(const Config& config) {
   const backup::Location& location = config.backup.locations.front();
   TRY_ASSIGN(const auto store, backup::open_store(location, kCommandAttempts));
   const auto directories = store->list_directories("");
-  if (directories.has_error() && (location.bucket.empty() || directories.error().code == Errc::not_found))
+  if (directories.has_error() && location.bucket.empty() &&
+      (directories.error().code == Errc::not_found || directories.error().code == Errc::unavailable))
     return false;  // check_network() reports it if the store cannot be created
   if (directories.has_error()) return with_context(location.url(), directories.error());
   return std::ranges::any_of(

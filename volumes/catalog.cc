@@ -4,6 +4,8 @@
 
 #include "backup/archive/history.h"
 #include "backup/archive/named_points.h"
+#include "backup/store/backup_url.h"
+#include "backup/store/store_errors.h"
 #include "base/timestamp.h"
 #include "cluster/election/cluster_record.h"
 #include "config/time_phrase.h"
@@ -42,7 +44,8 @@ Result<void> VolumeCatalog::join() const {
     return make_error(Errc::invalid_argument,
                       root_->url() + " has other data; choose a new folder in the bucket");
   const auto proof = records_->get(kProof);
-  if (proof.has_error() && backup::is_outage(proof.error())) return proof.error();
+  if (proof.has_error() && !backup::is_object_damage(proof.error()) && !backup::is_missing_key(proof.error()))
+    return proof.error();
   if (proof.has_error() && proof.error().code != Errc::not_found)
     return make_error(
         Errc::invalid_argument,
@@ -121,8 +124,7 @@ Result<Settings> VolumeCatalog::choose_source(const std::string& name, unsigned 
                                                    is_point ? "point " + at + " of the " : "",
                                                    from.substr(0, from.find('/')), is_point ? "at" : "from"));
   TRY(records_->put(own + ".source", as_bytes(wanted), 0, backup::IfExists::replace));
-  const std::string& url = shared_.backup.first_url;
-  Settings settings{{"backup.restore-from", url.substr(0, url.find_last_not_of('/') + 1) + "/" + source}};
+  Settings settings{{"backup.restore-from", backup::url_below(shared_.backup.first_url, source)}};
   if (!time.empty()) settings["backup.restore-timestamp"] = time;
   return settings;
 }

@@ -39,35 +39,47 @@ std::string directory_of(const std::string& name) {
   return name.empty() ? "" : key_of_name(name) + "/";
 }
 
-/// Empty unless `name` is an archive. `children` are its subdirectories. A user's directory can also be
-/// called 0001 or ltx.
-Result<Catalog> list_if_archive(ObjectStore& store, const std::string& name,
-                                const std::vector<std::string>& children) {
-  return std::ranges::none_of(children, is_level_directory) ? Catalog() : Archive(store, name).list();
+/// A directory in the store, and the path in the mount that it stands for. It need not be directory_of() that
+/// path, because a name that is not UTF-8 changes the keys of its parents too.
+struct Place {
+  std::string name;
+  std::string directory;
+};
+
+/// The subdirectories of `directory` that have some of `objects`, except for the objects of its own database.
+std::vector<std::string> other_subdirectories(const std::string& directory,
+                                              const std::vector<ObjectInfo>& objects) {
+  std::set<std::string> found;
+  for (const ObjectInfo& object : objects) {
+    const std::string below = object.key.substr(directory.size());
+    const std::string child = below.substr(0, below.find('/'));
+    // A user's directory can also be called 0001 or ltx. Its objects are deeper.
+    const std::string rest = below.substr(child.size());
+    const bool is_own = is_level_directory(child) &&
+                        (std::ranges::count(rest, '/') == 1 || (child == "ltx" && rest.rfind('/') == 2));
+    if (child != below && !is_own) found.insert(child);
+  }
+  return {found.begin(), found.end()};
 }
 
-/// Looks at the directory of `name`. Returns its catalog, and adds its subdirectories to `below`. With
-/// `list_all`, it saves a request if `name` is a database, but is slow if `name` is a large directory.
-Result<Catalog> examine(ObjectStore& store, const std::string& name, bool list_all,
-                        std::vector<std::string>& below) {
+/// Returns the catalog at `place`, and adds its subdirectories to `below`. With `list_all`, it saves a
+/// request if that is a database, but is slow if it is a large directory.
+Result<Catalog> examine(ObjectStore& store, const Place& place, bool list_all, std::vector<Place>& below) {
+  const std::string& name = place.name;
+  const std::string& directory = place.directory;
   std::vector<std::string> children;
-  Catalog catalog;
-  if (const std::string directory = directory_of(name); list_all) {
-    TRY_ASSIGN(const auto objects, store.list(directory, ""));
-    std::set<std::string> found;
-    for (const ObjectInfo& object : objects)
-      if (const std::size_t end = object.key.find('/', directory.size()); end != std::string::npos)
-        found.insert(object.key.substr(directory.size(), end - directory.size()));
-    children.assign(found.begin(), found.end());
-    catalog = Archive(store, name).to_catalog(objects);
-  } else {
+  if (!list_all) {
     TRY_ASSIGN(children, store.list_directories(directory));
-    TRY_ASSIGN(catalog, name.empty() ? Catalog() : list_if_archive(store, name, children));
   }
-  if (!catalog.empty()) std::erase_if(children, is_level_directory);
+  Catalog catalog;
+  if (list_all || (!name.empty() && std::ranges::any_of(children, is_level_directory))) {
+    TRY_ASSIGN(const auto objects, store.list(directory, ""));
+    children = other_subdirectories(directory, objects);
+    catalog = Archive(store, name).to_catalog(objects);
+  }
   // Another cluster's backup inside this one has a list of files. A user's directory has only LTX objects.
   if (!name.empty() && std::ranges::any_of(children, is_reserved_directory)) {
-    TRY_ASSIGN(const auto points, store.list(directory_of(name) + kTreeDirectory + "points/", ""));
+    TRY_ASSIGN(const auto points, store.list(directory + kTreeDirectory + "points/", ""));
     if (std::ranges::any_of(points, [](const ObjectInfo& object) {
           return !object.key.ends_with(".ltx") && !object.key.ends_with('/');
         }))
@@ -77,7 +89,8 @@ Result<Catalog> examine(ObjectStore& store, const std::string& name, bool list_a
     const auto decoded = net::percent_decode(child);
     if (decoded.has_error() || (name.empty() && is_reserved_directory(child))) continue;
     std::string path = name.empty() ? *decoded : name + "/" + *decoded;
-    if (storage::check_database_name(path).has_value()) below.push_back(std::move(path));
+    if (storage::check_database_name(path).has_value())
+      below.push_back({std::move(path), directory + child + "/"});
   }
   return catalog;
 }
@@ -85,10 +98,11 @@ Result<Catalog> examine(ObjectStore& store, const std::string& name, bool list_a
 }  // namespace
 
 Error vanished_error(const std::string& url, std::uint64_t recorded) {
-  const char* const cause = recorded == kNotUploaded
-                                ? "is missing, because the primary stopped during its first upload; start a "
-                                  "node that still has the data"
-                                : "has lost objects that the primary had uploaded; put them back";
+  const char* const cause =
+      recorded == kNotUploaded
+          ? "is missing, because its first upload has failed or was interrupted; start a "
+            "node that still has the data"
+          : "has lost objects that the primary had uploaded; put them back";
   return make_error(Errc::corrupt,
                     fmt::format("{} {}, or remove {}heartbeat from the backup to continue without that data",
                                 url, cause, kInternalDirectory));
@@ -216,7 +230,8 @@ Result<void> Archive::remove_thinning_marks(const std::set<Txid>& marks) const {
 
 Result<bool> is_archive(ObjectStore& store, const std::string& name) {
   TRY_ASSIGN(const auto children, store.list_directories(directory_of(name)));
-  TRY_ASSIGN(const Catalog catalog, list_if_archive(store, name, children));
+  if (std::ranges::none_of(children, is_level_directory)) return false;
+  TRY_ASSIGN(const Catalog catalog, Archive(store, name).list());
   return !catalog.empty();
 }
 
@@ -224,21 +239,22 @@ Result<std::vector<std::string>> find_archives(
     ObjectStore& store, const std::function<bool(const std::string&)>& is_known,
     const std::function<Result<void>(const std::string&, const Catalog&)>& visit) {
   std::vector<std::string> names;
-  for (std::vector<std::string> depth{""}; !depth.empty();) {
+  for (std::vector<Place> depth(1); !depth.empty();) {
     std::vector<std::vector<std::string>> found(depth.size());
-    std::vector<std::vector<std::string>> below(depth.size());
+    std::vector<std::vector<Place>> below(depth.size());
     TRY(for_each_request(depth.size(), [&](std::size_t i) -> Result<void> {
+      const std::string& name = depth[i].name;
       const bool is_likely_database =
-          depth[i].ends_with(".db") || depth[i].ends_with(".sqlite") || depth[i].ends_with(".sqlite3");
+          name.ends_with(".db") || name.ends_with(".sqlite") || name.ends_with(".sqlite3");
       TRY_ASSIGN(const Catalog catalog, examine(store, depth[i], is_likely_database && !is_known, below[i]));
       if (catalog.empty()) return {};
-      found[i].push_back(depth[i]);
-      return visit ? visit(depth[i], catalog) : Result<void>();
+      found[i].push_back(name);
+      return visit ? visit(name, catalog) : Result<void>();
     }));
     depth.clear();
     for (const auto& some : found) names.insert(names.end(), some.begin(), some.end());
     for (const auto& some : below) depth.insert(depth.end(), some.begin(), some.end());
-    if (is_known) std::erase_if(depth, is_known);
+    if (is_known) std::erase_if(depth, [&is_known](const Place& place) { return is_known(place.name); });
   }
   std::ranges::sort(names);
   return names;

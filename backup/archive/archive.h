@@ -8,21 +8,12 @@
 #include "backup/archive/database_point.h"
 #include "backup/archive/inventory.h"
 #include "backup/store/object_store.h"
+#include "backup/store/store_errors.h"
 #include "base/function_ref.h"
 #include "storage/ltx/decoder.h"
 #include "storage/ltx/encoder.h"
 
 namespace sluice::backup {
-
-/// True if `error` means that an object is missing or corrupt, so that a retry cannot help.
-inline bool is_object_damage(const Error& error) {
-  return error.code == Errc::not_found || error.code == Errc::corrupt;
-}
-
-/// True if `error` concerns the whole store, so that other requests will fail too.
-inline bool is_outage(const Error& error) {
-  return error.code == Errc::unavailable || error.code == Errc::deadline || error.code == Errc::cancelled;
-}
 
 /// Errc::corrupt, with the remedy, for the history at `url` that has not reached the `recorded` end of an
 /// Inventory.

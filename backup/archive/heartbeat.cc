@@ -65,15 +65,14 @@ Result<void> write_heartbeat(ObjectStore& store, const Heartbeat& heartbeat) {
 }
 
 Result<std::optional<Heartbeat>> read_heartbeat(ObjectStore& store) {
-  const auto bytes = read_heartbeat_object(store);
-  if (bytes.has_error() && !is_object_damage(bytes.error())) return bytes.error();
-  return bytes.has_value() ? parse_heartbeat(as_text(*bytes)) : std::nullopt;
+  TRY_ASSIGN(const std::optional<Bytes> bytes, if_intact(read_heartbeat_object(store)));
+  return bytes ? parse_heartbeat(as_text(*bytes)) : std::nullopt;
 }
 
 Result<Inventory> read_inventory(ObjectStore& store) {
   const auto heartbeat = read_heartbeat(store);
   // A heartbeat alone does not make its key necessary. A key that the data needs fails the reads of the data.
-  if (heartbeat.has_error() && heartbeat.error().code == Errc::invalid_argument) return Inventory();
+  if (heartbeat.has_error() && is_missing_key(heartbeat.error())) return Inventory();
   TRY(heartbeat);
   return *heartbeat ? (*heartbeat)->inventory : Inventory();
 }

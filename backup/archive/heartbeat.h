@@ -22,7 +22,7 @@ struct Heartbeat {
 Result<void> write_heartbeat(ObjectStore& store, const Heartbeat& heartbeat);
 /// Takes one request, or two with thousands of databases. nullopt if the object is missing or damaged.
 Result<std::optional<Heartbeat>> read_heartbeat(ObjectStore& store);
-/// The inventory of the heartbeat; empty if there is none that can be read.
+/// The inventory of the heartbeat; empty if that is missing or damaged, or needs another key.
 Result<Inventory> read_inventory(ObjectStore& store);
 
 }  // namespace sluice::backup

@@ -13,7 +13,7 @@ namespace sluice::backup {
 /// before the objects that it vouches for.
 using Inventory = std::map<std::string, std::uint64_t>;
 
-/// In place of the TXID: the primary had the data when its term began, and has not finished its first upload.
+/// In place of the TXID: the primary has the data, and has not finished its first upload.
 inline constexpr std::uint64_t kNotUploaded = 0;
 
 }  // namespace sluice::backup

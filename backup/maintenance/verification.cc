@@ -56,7 +56,7 @@ Result<void> read_pack(ObjectStore& store, const ObjectInfo& pack, const Reading
 }
 
 /// Calls `read` with the index of each object that is due, or was damaged before. Returns the keys of the
-/// corrupt ones. An object that the maintenance has just removed is no damage.
+/// corrupt and the missing ones. The maintenance may just have removed an object; see check_history().
 Result<std::set<std::string>> find_corrupt(const std::vector<ObjectInfo>& objects, const History& history,
                                            const Reading& reading,
                                            FunctionRef<Result<void>(std::size_t)> read) {
@@ -69,7 +69,7 @@ Result<std::set<std::string>> find_corrupt(const std::vector<ObjectInfo>& object
     const Result<void> done = read(i);
     if (done.has_value() || !is_object_damage(done.error())) return done;
     MutexLock lock(mutex);
-    if (done.error().code == Errc::corrupt) corrupt.insert(object.key);
+    corrupt.insert(object.key);
     return {};
   }));
   return corrupt;
@@ -91,7 +91,7 @@ Result<Checked> check_database(ObjectStore& store, const History& history, const
   for (const Object& object : objects) {
     if (!checked.damaged.contains(archive.key(object))) continue;
     catalog.remove(object);
-    checked.cause.message = archive.url(object) + " is corrupt";
+    checked.cause.message = archive.url(object) + " is corrupt or unreadable";
   }
   for (const Object& object : catalog.restorable_points()) checked.lost.erase(object.max.value());
   return checked;

@@ -6,8 +6,12 @@
 namespace sluice::backup {
 
 Result<Moment> Moment::at(const History& history, std::int64_t time_ms) {
-  if (const RestorePoint* const point = history.find(time_ms, system_clock().wall_ms()))
-    return Moment(history, *point);
+  if (const RestorePoint* const point = history.find(time_ms, system_clock().wall_ms())) {
+    if (history.damage.empty() || point != &history.points.back() || point->time_ms == time_ms)
+      return Moment(history, *point);
+    return make_error(Errc::corrupt, fmt::format("{}; the last one that is known is of {}", history.damage,
+                                                 format_utc(point->time_ms)));
+  }
   if (!history.points.empty() && !history.follows_older_backup)
     return make_error(Errc::position,
                       fmt::format("the backup begins after that time, at {}; see `sluice backup list`",
@@ -38,10 +42,10 @@ Result<Selection> Moment::select(ObjectStore& store, const Scope& scope) const {
     if (!name.empty() && scope.contains(name)) selection[names.emplace_back(name)];
   TRY(for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
     const auto target = target_of(names[i]);
-    const auto plan =
-        target.has_value() ? RestorePlanner(Archive(store, names[i]), *target).plan() : target.error();
-    if (plan.has_value()) selection.at(names[i]) = plan->point;
-    return plan.has_error() && is_outage(plan.error()) ? plan.error() : Result<void>();
+    if (target.has_error()) return {};  // the caller gets that error from target_of() too
+    TRY_ASSIGN(const PointOrReason found, RestorePlanner(Archive(store, names[i]), *target).find_point());
+    selection.at(names[i]) = found.point;
+    return {};
   }));
   return selection;
 }

@@ -17,6 +17,7 @@ class Moment {
       : time_ms_(point.time_ms), versions_(history.versions_at(point)) {}
   /// The restore point for `time_ms`. In a backup of an older version, which has none, each database and the
   /// files have their own last upload up to that time. Errc::position if the backup begins later.
+  /// Errc::corrupt if the list of points is damaged, and may have lost that one.
   static Result<Moment> at(const History& history, std::int64_t time_ms);
 
   bool is_latest() const { return time_ms_ == kLatestTree; }

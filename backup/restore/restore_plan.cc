@@ -35,6 +35,14 @@ Result<RestorePlan> RestorePlanner::plan() {
   }
 }
 
+Result<PointOrReason> RestorePlanner::find_point() {
+  const Result<RestorePlan> planned = plan();
+  if (planned.has_value()) return PointOrReason{planned->point};
+  const Error& error = planned.error();
+  if (!is_object_damage(error) && error.code != Errc::position && error.code != kExpired) return error;
+  return PointOrReason{std::nullopt, error.code};
+}
+
 Result<DatabasePoint> RestorePlanner::read_point(const Object& object) {
   if (const auto known = points_.find(object); known != points_.end()) return known->second;
   auto point = archive_.read_point(object);

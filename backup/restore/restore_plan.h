@@ -34,6 +34,12 @@ struct RestorePlan {
   std::uint64_t download_bytes() const;
 };
 
+/// A target's point, or why the backup does not have it.
+struct PointOrReason {
+  std::optional<DatabasePoint> point;
+  Errc reason = Errc::internal;  ///< if there is no point; see RestorePlanner::plan()
+};
+
 /// Chooses the objects for a restore, and avoids those that turn out to be damaged. Not thread-safe.
 class RestorePlanner {
  public:
@@ -45,6 +51,8 @@ class RestorePlanner {
   ///   kExpired                the target is older than the oldest remaining point
   ///   Errc::corrupt           a missing or corrupt object makes the target unreachable
   Result<RestorePlan> plan();
+  /// The point of plan(). Fails unless it has that point, or one of the errors above as the reason.
+  Result<PointOrReason> find_point();
   /// Reports that reading `object` of the last plan failed. Returns `error` unless another plan may succeed.
   /// Retention may have removed a missing object just now, so only a corrupt one counts as damage.
   Result<void> report(const Object& object, const Error& error);

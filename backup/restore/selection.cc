@@ -49,10 +49,11 @@ Result<Selection> first_pass(ObjectStore& store, const Target& target, const Sco
     is_damaged[name];
   }
   TRY(for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
-    const auto plan = RestorePlanner(Archive(store, names[i], scope.inventory), target).plan();
-    if (plan.has_value()) selection.at(names[i]) = plan->point;
-    is_damaged.at(names[i]) = plan.has_error() && plan.error().code == Errc::corrupt;
-    return plan.has_error() && is_outage(plan.error()) ? plan.error() : Result<void>();
+    TRY_ASSIGN(const PointOrReason found,
+               RestorePlanner(Archive(store, names[i], scope.inventory), target).find_point());
+    selection.at(names[i]) = found.point;
+    is_damaged.at(names[i]) = found.reason == Errc::corrupt;
+    return {};
   }));
   return selection;
 }
@@ -64,9 +65,8 @@ Result<std::vector<DatabasePoint>> points_after(const Archive& archive, Txid aft
   std::vector<DatabasePoint> points;
   for (const Object& object : catalog.points()) {
     if (object.max <= after) continue;
-    const auto point = archive.read_point(object);
-    if (point.has_error() && is_outage(point.error())) return point.error();
-    if (point.has_error()) continue;
+    TRY_ASSIGN(const std::optional<DatabasePoint> point, if_intact(archive.read_point(object)));
+    if (!point) continue;
     if (time != nullptr && point->timestamp_ms > time->timestamp_ms) break;
     points.push_back(*point);
   }

@@ -1,6 +1,7 @@
 #include "backup/store/bucket_connection.h"
 
 #include <algorithm>
+#include <cerrno>
 
 #include "storage/types/ids.h"
 
@@ -33,12 +34,13 @@ Result<net::HttpResponse> BucketConnection::attempt(net::BucketRequest& request)
   TRY_ASSIGN(net::HttpResponse response, client_->send(request, deadline_in(kLongestRequest)));
   // CompleteMultipartUpload can report an error after it has sent status 200.
   const bool success = response.status / 100 == 2;
-  if (success || response.status == 404 || response.status == 412) on_answer_();
+  const bool is_missing = client_->says_missing(request, response);
+  if (success || is_missing || response.status == 412) on_answer_();
   const std::string code = success && request.method != "POST" ? "" : client_->error_code(response);
   if (success && code.empty()) return response;
   if (code == "NoSuchUpload" && request.method == "POST" && !request.headers.contains("if-none-match"))
     return make_error(Errc::not_found, "the upload of " + request.key + " has ended");
-  if (code == "NoSuchKey") return make_error(Errc::not_found, request.key + " is missing");
+  if (is_missing) return make_error(Errc::not_found, request.key + " is missing");
   if (response.status == 412 || code == "PreconditionFailed")
     return make_error(Errc::exists, request.key + " exists");
   if (code == "InvalidObjectState")
@@ -48,7 +50,9 @@ Result<net::HttpResponse> BucketConnection::attempt(net::BucketRequest& request)
   if (code == "NotImplemented" || response.status == 405)
     return make_error(Errc::unsupported, client_->refusal(response).message);
   if (response.status == 416) return make_error(Errc::corrupt, request.key + " is truncated");
-  return client_->refusal(response);
+  Error refusal = client_->refusal(response);
+  if (response.status == 403) refusal.sys_errno = EACCES;  // see is_denial()
+  return refusal;
 }
 
 Result<net::HttpResponse> BucketConnection::send(net::BucketRequest request) {

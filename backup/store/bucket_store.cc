@@ -3,10 +3,12 @@
 #include <algorithm>
 
 #include "backup/store/bucket_writer.h"
+#include "backup/store/store_errors.h"
 #include "base/function_ref.h"
 #include "base/input_file.h"
 #include "base/os.h"
 #include "base/parallel.h"
+#include "base/utf8.h"
 #include "net/bucket/signature.h"
 #include "storage/types/ids.h"
 
@@ -54,7 +56,7 @@ class BucketStore final : public ObjectStore {
     TRY(list_pages(query, [&](const net::Listing& page) {
       // Without a valid time the object counts as new, so that retention keeps it.
       for (const auto& [key, size, modified_ms] : page.objects)
-        if (key.starts_with(query.prefix) && key > query.after)
+        if (key > query.after)
           objects.push_back(
               {key.substr(prefix_.size()), size, modified_ms.value_or(system_clock().wall_ms())});
     }));
@@ -77,12 +79,6 @@ class BucketStore final : public ObjectStore {
     net::BucketRequest request{"GET", prefix_ + key, {}, headers_.part};
     request.headers["range"] = fmt::format("bytes={}-{}", offset, offset + out.size() - 1);
     TRY_ASSIGN(const auto response, connection_.send(std::move(request)));
-    // `rclone serve s3` answers a range with 200.
-    const auto range = response.headers.find("content-range");
-    const bool has_range =
-        range != response.headers.end() && range->second.starts_with(fmt::format("bytes {}-", offset));
-    if (response.status != 206 && !has_range && offset != 0)
-      return make_error(Errc::unsupported, "the store ignores the Range header");
     const std::size_t size = std::min(response.body.size(), out.size());
     std::memcpy(out.data(), response.body.data(), size);
     return size;
@@ -131,8 +127,7 @@ class BucketStore final : public ObjectStore {
     for (const auto& [request, way] : attempts) {
       const auto answer = connection_.send(request);
       if (answer.has_value()) return std::string(way);
-      if (answer.error().code == Errc::unavailable || answer.error().code == Errc::deadline)
-        return answer.error();
+      if (!is_denial(answer.error()) && answer.error().code != Errc::unsupported) return answer.error();
     }
     return std::string();
   }
@@ -146,6 +141,14 @@ class BucketStore final : public ObjectStore {
   Result<void> list_pages(net::ListQuery query, FunctionRef<void(const net::Listing&)> visit) {
     for (;;) {
       TRY_ASSIGN(const net::Listing page, connection_.client().list(query, connection_));
+      // Skipping a name that the store has changed would hide its objects.
+      const auto check_name = [&query](const std::string& name) -> Result<void> {
+        if (name.starts_with(query.prefix)) return {};
+        return make_error(Errc::unavailable, fmt::format("the store lists '{}' as if it were below '{}'",
+                                                         printable(name), printable(query.prefix)));
+      };
+      for (const net::Listing::Object& object : page.objects) TRY(check_name(object.key));
+      for (const std::string& prefix : page.prefixes) TRY(check_name(prefix));
       visit(page);
       if (page.next_page.empty()) return {};
       if (std::exchange(query.page, page.next_page) == page.next_page)

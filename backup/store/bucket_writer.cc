@@ -66,9 +66,15 @@ Result<std::vector<std::string>> BucketWriter::await_parts() {
 }
 
 Result<void> BucketWriter::send_last(net::BucketRequest request) {
-  if (emulates_condition_) return connection_.create_once(std::move(request));
-  TRY(connection_.send(std::move(request)));
-  return {};
+  const auto sent = [&]() -> Result<void> {
+    if (emulates_condition_) return connection_.create_once(std::move(request));
+    TRY(connection_.send(std::move(request)));
+    return {};
+  }();
+  // The store has dropped the parts. That says nothing about any object.
+  if (sent.has_error() && sent.error().code == Errc::not_found)
+    return make_error(Errc::unavailable, sent.error().message);
+  return sent;
 }
 
 Result<void> BucketWriter::finish() {

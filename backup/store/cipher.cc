@@ -5,6 +5,7 @@
 
 #include <algorithm>
 
+#include "backup/store/store_errors.h"
 #include "base/check.h"
 #include "storage/ltx/checksum.h"
 #include "storage/types/ids.h"
@@ -84,10 +85,8 @@ Result<Cipher> Cipher::parse(const Keys& keys, ByteView header, std::string_view
   const auto id = load_be<std::uint64_t>(header.data() + kKeyIdAt);
   const auto key = std::ranges::find(keys, id, &Key::id);
   if (key == keys.end())
-    return make_error(
-        Errc::invalid_argument,
-        fmt::format("it is encrypted with the key {}; pass a --backup-key-file that has this key",
-                    to_hex(id)));
+    return missing_key_error(fmt::format(
+        "it is encrypted with the key {}; pass a --backup-key-file that has this key", to_hex(id)));
   const auto depth = load_be<std::uint32_t>(header.data() + kDepthAt);
   if (depth < depth_of(known_name)) return not_authentic();
   for (std::uint32_t extra = depth_of(path); extra > depth; --extra) path.remove_prefix(path.find('/') + 1);

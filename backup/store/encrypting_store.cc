@@ -5,6 +5,7 @@
 #include <unordered_map>
 
 #include "backup/store/cipher.h"
+#include "backup/store/store_errors.h"
 #include "base/mutex.h"
 #include "storage/types/ids.h"
 
@@ -111,8 +112,7 @@ class EncryptingStore final : public ObjectStore {
       const bool is_encrypted =
           offset == 0 && !key.starts_with(kTreeDirectory + "packs/") && Cipher::has_magic(out.first(size));
       if (!is_encrypted) return size;
-      return make_error(Errc::invalid_argument,
-                        url() + " is encrypted; pass its key with --backup-key-file FILE");
+      return missing_key_error(url() + " is encrypted; pass its key with --backup-key-file FILE");
     }
     for (std::size_t done = 0; done < out.size();) {
       TRY_ASSIGN(const std::size_t size, read_chunks(key, offset + done, out.subspan(done)));

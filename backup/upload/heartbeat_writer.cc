@@ -46,6 +46,11 @@ bool HeartbeatWriter::needs_update(const std::string& name, std::optional<std::u
   return !end || stored->second == kNotUploaded || *end < stored->second;
 }
 
+bool HeartbeatWriter::lists(const std::string& name) const {
+  MutexLock lock(mutex_);
+  return stored_.contains(name);
+}
+
 std::uint64_t HeartbeatWriter::stored_end(const std::string& name) const {
   MutexLock lock(mutex_);
   const auto stored = stored_.find(name);
@@ -54,7 +59,11 @@ std::uint64_t HeartbeatWriter::stored_end(const std::string& name) const {
 
 Result<void> HeartbeatWriter::write(std::int64_t lag_ms, When when) {
   MutexLock writing(write_mutex_);
-  const Ends ends = ends_();
+  Ends ends = ends_();
+  // What an earlier primary has uploaded stays recorded.
+  std::erase_if(ends, [this](const auto& entry) NO_THREAD_SAFETY_ANALYSIS {
+    return entry.second == kNotUploaded && (inherited_.contains(entry.first) || !is_still_held(entry.first));
+  });
   std::erase_if(inherited_,
                 [&](const auto& entry) { return ends.contains(entry.first) || !is_still_held(entry.first); });
   Heartbeat heartbeat{local_.clock().wall_ms(), policy_.heartbeat_interval_ms(), lag_ms, policy_.excluded,

@@ -14,7 +14,8 @@ namespace sluice::backup {
 class HeartbeatWriter {
  public:
   /// Where each history that this primary has compared with the store ends, by the names of an Inventory.
-  /// nullopt for a deleted database, and for a tree without files.
+  /// nullopt for a deleted database, and for a tree without files. kNotUploaded for a database whose first
+  /// upload in this term fails.
   using Ends = std::map<std::string, std::optional<std::uint64_t>>;
 
   /// The references outlive it. `ends` must not block on the store.
@@ -32,6 +33,8 @@ class HeartbeatWriter {
   /// `end`. An end that has merely advanced can wait for the next heartbeat. Does not block.
   bool needs_update(const std::string& name, std::optional<std::uint64_t> end) const EXCLUDES(mutex_);
 
+  /// True if the stored inventory has `name`. Does not block.
+  bool lists(const std::string& name) const EXCLUDES(mutex_);
   /// The entry of `name` in the stored inventory, or 0. Does not block.
   std::uint64_t stored_end(const std::string& name) const EXCLUDES(mutex_);
 

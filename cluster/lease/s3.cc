@@ -49,15 +49,13 @@ class S3Store final : public DocumentStore {
       if (there.version != document.version)
         return make_error(Errc::busy, "the object was changed by another node");
     }
-    TRY_ASSIGN(const net::HttpResponse response,
-               put(object_name(name), document.text, if_version(document.version), deadline));
+    net::BucketRequest request = put_request(object_name(name), document.text, if_version(document.version));
+    TRY_ASSIGN(const net::HttpResponse response, client_->send(request, deadline));
     // 412: the condition failed. 409: a concurrent operation conflicted.
-    if (response.status == 412 || response.status == 409 || is_missing(response))
+    if (response.status == 412 || response.status == 409 || client_->says_missing(request, response))
       return make_error(Errc::busy, "the object was changed by another node");
     if (response.status != 200) return refusal(response);
-    std::string etag = net::field_of(response.headers, "etag");
-    if (etag.empty()) return make_error(Errc::unavailable, "the store did not return the new ETag");
-    return etag;
+    return net::field_of(response.headers, "etag");
   }
 
   void cancel() override { client_->cancel(); }
@@ -123,36 +121,31 @@ class S3Store final : public DocumentStore {
     return name == DocumentName::lease ? "lease.json" : "record";
   }
 
-  bool is_missing(const net::HttpResponse& response) const {
-    return response.status == 404 && client_->error_code(response) != "NoSuchBucket";
-  }
-
   Error refusal(const net::HttpResponse& response) { return client_->refusal(response); }
 
-  Result<net::HttpResponse> put(const std::string& object, const std::string& text,
-                                const Condition& condition, MonotonicTime deadline) {
+  net::BucketRequest put_request(const std::string& object, const std::string& text,
+                                 const Condition& condition) const {
     net::BucketRequest request{"PUT", prefix_ + object, {}, {{"content-type", "application/json"}}, text};
     if (has_conditional_writes_) request.headers.insert(condition);
-    return client_->send(request, deadline);
+    return request;
   }
 
   /// MinIO closes the connection after a 412 without announcing it, which can fail the next request. A probe
   /// may be executed twice, so it is sent again.
   Result<net::HttpResponse> put_probe(const Condition& condition, MonotonicTime deadline) {
-    auto response = put("probe", random_nonce(), condition, deadline);
+    net::BucketRequest request = put_request("probe", random_nonce(), condition);
+    auto response = client_->send(request, deadline);
     if (response.has_value() || response.error().code != Errc::unavailable) return response;
-    return put("probe", random_nonce(), condition, deadline);
+    request.body = random_nonce();
+    return client_->send(request, deadline);
   }
 
   Result<Document> get(const std::string& object, MonotonicTime deadline) {
     net::BucketRequest request{"GET", prefix_ + object};
     TRY_ASSIGN(net::HttpResponse response, client_->send(request, deadline));
-    if (is_missing(response)) return Document{};
+    if (client_->says_missing(request, response)) return Document{};
     if (response.status != 200) return refusal(response);
-    Document document{std::move(response.body), net::field_of(response.headers, "etag")};
-    if (document.version.empty())
-      return make_error(Errc::unsupported, "this store returns no ETag with an object");
-    return document;
+    return Document{std::move(response.body), net::field_of(response.headers, "etag")};
   }
 
   const std::string prefix_;  ///< of the objects' keys

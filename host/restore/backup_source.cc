@@ -18,6 +18,13 @@ namespace {
 
 constexpr int kSignalPollMs = 10;
 
+/// True for the errors of a listing that come from what is at the path: nothing, a file, or a directory with
+/// a symbolic link. The URL may name an ordinary file, and the directories above a backup can have anything.
+bool is_no_backup_directory(const Error& error) {
+  return error.code != Errc::cancelled &&
+         (error.sys_errno == 0 || error.sys_errno == ENOENT || error.sys_errno == ENOTDIR);
+}
+
 }  // namespace
 
 backup::Location BackupSource::location() const {
@@ -92,27 +99,39 @@ InterruptibleStore::~InterruptibleStore() {
 }
 
 Result<InterruptibleStore::Root> InterruptibleStore::find_root() const {
+  Root fallback = stores_.front();
   for (Root root : stores_) {
-    const auto children = root.store->list_directories("");
-    // A directory whose parent is missing fails like an absent disk, but the URL may name an ordinary file.
-    if (children.has_error() && backup::is_outage(children.error()) &&
-        !root.store->url().starts_with("file:"))
-      return children.error();
     if (backup::is_reserved_directory(root.path.substr(0, root.path.find('/')))) continue;  // it is a user's
-    if (children.has_error() || std::ranges::none_of(*children, backup::is_reserved_directory)) continue;
+    auto children = root.store->list_directories("");
+    // A key that is limited to a prefix is denied every time, unlike one that is just being renewed.
+    if (children.has_error() && backup::is_denial(children.error()))
+      children = root.store->list_directories("");
+    if (children.has_error()) {
+      const bool is_bucket = !root.store->url().starts_with("file:");
+      if (backup::is_denial(children.error()) && !root.path.empty()) {
+        if (is_bucket && !fallback.denial)
+          fallback.denial = with_context(root.store->url(), children.error());
+      } else if (is_bucket || !is_no_backup_directory(children.error())) {
+        return children.error();
+      }
+      continue;
+    }
+    if (std::ranges::none_of(*children, backup::is_reserved_directory)) continue;
     TRY_ASSIGN(root.inventory, backup::read_inventory(*root.store));
     root.has_own_objects = true;
     return root;
   }
-  return stores_.front();
+  return fallback;
 }
 
-void warn_of_incomplete_copy(const InterruptibleStore::Root& root) {
-  if (root.has_own_objects) return;
+Result<void> warn_of_incomplete_copy(const InterruptibleStore::Root& root) {
+  if (root.has_own_objects) return {};
+  if (root.denial) return with_context("the ordinary files may be in a directory above", *root.denial);
   print_error(fmt::format(
       "{} has databases from Sluice, but neither {} nor {}, so it has no ordinary files; if it is a "
       "copy, copy those directories too",
       root.store->url(), backup::kInternalDirectory, backup::kTreeDirectory));
+  return {};
 }
 
 backup::Inventory databases_below(const InterruptibleStore::Root& root) {

@@ -42,6 +42,7 @@ class InterruptibleStore {
     std::string path;  ///< of the URL's database, file or directory; empty if the URL is the root
     backup::Inventory inventory{};
     bool has_own_objects = false;
+    std::optional<Error> denial{};  ///< without own objects: why a directory above could not be searched
   };
   /// Looks for Sluice's own objects at the URL, and then above it. Returns the URL's own store if there are
   /// none, as in a backup of Litestream, or if the credentials do not reach that far.
@@ -56,8 +57,8 @@ class InterruptibleStore {
 };
 
 /// Call for a whole backup that Sluice has written. A copy that was made with a shell's `*` lacks the hidden
-/// directories.
-void warn_of_incomplete_copy(const InterruptibleStore::Root& root);
+/// directories. Fails if they may be in a place that the credentials do not reach.
+Result<void> warn_of_incomplete_copy(const InterruptibleStore::Root& root);
 
 /// The databases in the inventory of `root`, by names that are relative to its path. If that path is a
 /// database, its name is empty.

@@ -131,7 +131,8 @@ class RestoreRun final : Downloads {
   Result<Source> identify_path() {
     TRY_ASSIGN(const bool has_objects, backup::is_archive(*root_.store, root_.path));
     const bool is_database = has_objects || root_.inventory.contains(root_.path);
-    if (is_database && (!a_.txid.empty() || was_database())) return Source::database;
+    TRY_ASSIGN(const bool is_current, is_database&& a_.txid.empty() ? was_database() : is_database);
+    if (is_current) return Source::database;
     const Result<void> read = read_files();
     if (read.has_error() && read.error().code != Errc::position) return read.error();
     if (const auto entry = tree_.entries.find(root_.path); entry != tree_.entries.end())
@@ -154,10 +155,11 @@ class RestoreRun final : Downloads {
   }
 
   /// False if the URL's database had been deleted at the requested time, or did not exist yet.
-  bool was_database() const {
-    const auto plan = backup::RestorePlanner(own_archive(), own_target()).plan();
-    if (plan.has_value()) return !plan->point.is_deletion();
-    return plan.error().code != Errc::position &&
+  Result<bool> was_database() const {
+    TRY_ASSIGN(const backup::PointOrReason found,
+               backup::RestorePlanner(own_archive(), own_target()).find_point());
+    if (found.point) return !found.point->is_deletion();
+    return found.reason != Errc::position &&
            (moment_.has_error() || moment_->target_of(root_.path).has_value());
   }
 
@@ -217,7 +219,7 @@ class RestoreRun final : Downloads {
     files_read_ = read_files();
     if (files_read_.has_error() && files_read_.error().code != Errc::position) return files_read_.error();
     if (std::ranges::any_of(selection, [](const auto& one) { return one.second && one.second->origin; }))
-      warn_of_incomplete_copy(root_);
+      TRY(warn_of_incomplete_copy(root_));
     return selection;
   }
 

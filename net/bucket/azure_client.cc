@@ -3,6 +3,7 @@
 #include <fmt/chrono.h>
 #include <fmt/format.h>
 
+#include <algorithm>
 #include <boost/algorithm/string/trim.hpp>
 #include <random>
 
@@ -90,6 +91,15 @@ HttpFields azure_headers(const BucketRequest& request) {
   return headers;
 }
 
+/// Azure percent-encodes a name that XML cannot carry, and marks it.
+Result<std::string> key_of_entry(const XmlElement& entry) {
+  const auto name = std::ranges::find(entry.children, "Name", &XmlElement::name);
+  if (name == entry.children.end()) return foreign_listing("Azure Blob Storage");
+  if (field_of(name->attributes, "Encoded") != "true") return key_of_blob(name->text);
+  TRY_ASSIGN(std::string decoded, percent_decode(name->text));
+  return key_of_blob(std::move(decoded));
+}
+
 class AzureClient final : public BucketClient {
  public:
   AzureClient(const BucketOptions& options, const Url& endpoint, std::unique_ptr<HttpClient> http,
@@ -101,7 +111,7 @@ class AzureClient final : public BucketClient {
         http_(std::move(http)),
         credentials_(std::move(credentials)) {}
 
-  Result<HttpResponse> send(BucketRequest& request, MonotonicTime deadline) override {
+  Result<HttpResponse> exchange(BucketRequest& request, MonotonicTime deadline) override {
     const std::string path =
         container_path_ + (request.key.empty() ? "" : "/" + percent_encode(blob_name(request.key), "/"));
     std::string query = query_text(request.query);
@@ -120,6 +130,11 @@ class AzureClient final : public BucketClient {
     // Callers retry status 409, but Azure's other conflicts are permanent.
     if (response.status == 409) response.status = azure_code(response) == "BlobAlreadyExists" ? 412 : 403;
     return response;
+  }
+
+  bool confirms(const BucketRequest& request, const HttpResponse& response) const override {
+    const bool creates_blob = request.method == "PUT" && field_of(request.query, "comp") != "block";
+    return !field_of(response.headers, creates_blob ? "etag" : "x-ms-request-id").empty();
   }
 
   std::string error_code(const HttpResponse& response) const override {
@@ -167,13 +182,15 @@ class AzureClient final : public BucketClient {
     Listing listing{{}, {}, page.find("NextMarker")};
     for (const XmlElement& section : page.children) {
       for (const XmlElement& entry : section.children) {
-        if (entry.name == "BlobPrefix") listing.prefixes.push_back(key_of_blob(entry.find("Name")));
+        if (entry.name == "BlobPrefix") {
+          TRY_ASSIGN(listing.prefixes.emplace_back(), key_of_entry(entry));
+        }
         // An account with a hierarchical namespace lists its directories as blobs.
         if (entry.name != "Blob" || entry.find("ResourceType") == "directory") continue;
         const std::int64_t seconds = curl_getdate(entry.find("Last-Modified").c_str(), nullptr);
-        listing.objects.push_back({key_of_blob(entry.find("Name")),
-                                   parse_integer<std::uint64_t>(entry.find("Content-Length")).value_or(0),
-                                   seconds > 0 ? std::optional(seconds * 1000) : std::nullopt});
+        TRY_ASSIGN(std::string key, key_of_entry(entry));
+        TRY(add_listed_object(listing, std::move(key), entry.find("Content-Length"),
+                              seconds > 0 ? std::optional(seconds * 1000) : std::nullopt));
       }
     }
     return listing;

@@ -81,8 +81,14 @@ class BucketClient {
   static Result<std::unique_ptr<BucketClient>> create(BucketOptions options);
   virtual ~BucketClient() = default;
 
-  /// Makes one attempt. Any HTTP status is a success. Borrows the body, so that a retry needs no copy.
-  virtual Result<HttpResponse> send(BucketRequest& request, MonotonicTime deadline) = 0;
+  /// Makes one attempt. Borrows the body, so that a retry needs no copy. Returns a response of any status,
+  /// but one of 2xx only if it shows that the store has executed the request, or has an error_code(). A proxy
+  /// can send that status too, and S3 sends it before it knows the outcome. No error says anything about the
+  /// object: the only codes are unavailable, deadline, cancelled, unsupported and invalid_argument.
+  Result<HttpResponse> send(BucketRequest& request, MonotonicTime deadline);
+  /// True if `response` is the store's own statement that the object of `request` does not exist. A missing
+  /// bucket, a wrong endpoint and a proxy give status 404 too.
+  bool says_missing(const BucketRequest& request, const HttpResponse& response) const;
   /// S3's code for the error in `response`, such as NoSuchKey. Empty if it is none.
   virtual std::string error_code(const HttpResponse& response) const = 0;
   /// Describes a failed response, with the remedy. Errc::unavailable if a retry may succeed,
@@ -110,6 +116,13 @@ class BucketClient {
                                      std::uint64_t offset, std::string rest) const = 0;
   /// Frees the parts, unless the store does that by itself.
   virtual void abort_upload(const PartedUpload& /*upload*/, Send) const {}
+
+ private:
+  /// send() without its checks.
+  virtual Result<HttpResponse> exchange(BucketRequest& request, MonotonicTime deadline) = 0;
+  /// True if `response`, which has a status of 2xx, has what only the store's answer to `request` would have.
+  /// `request` is no GET.
+  virtual bool confirms(const BucketRequest& request, const HttpResponse& response) const = 0;
 };
 
 }  // namespace sluice::net

@@ -2,6 +2,8 @@
 // in parts.
 #include <fmt/format.h>
 
+#include <algorithm>
+
 #include "base/bytes.h"
 #include "base/timestamp.h"
 #include "net/bucket/services.h"
@@ -96,7 +98,7 @@ class GcsClient final : public BucketClient {
         http_(std::move(http)),
         tokens_(std::move(tokens)) {}
 
-  Result<HttpResponse> send(BucketRequest& request, MonotonicTime deadline) override {
+  Result<HttpResponse> exchange(BucketRequest& request, MonotonicTime deadline) override {
     if (request.method == "PUT" && !request.key.empty()) return put(request, deadline);
     std::string url = fmt::format("{}{}/storage/v1/b/{}/o", endpoint_,
                                   request.query.contains("uploadType") ? "/upload" : "", bucket_);
@@ -117,14 +119,19 @@ class GcsClient final : public BucketClient {
           sent.ends_with(kept.substr(std::min(kept.size(), kept.find('-'))) + "/*") && !kept.empty() ? 200
                                                                                                      : 503;
     }
-    // Only a request for an object can fail to find one.
-    if (response.status == 404)
-      response.headers[kCode] =
-          request.query.contains("upload_id") ? "NoSuchUpload"
-          : request.key.empty() || response.body.find("bucket does not exist") != std::string::npos
-              ? "NoSuchBucket"
-              : "NoSuchKey";
+    if (response.status == 404) {
+      TRY_ASSIGN(response.headers[kCode], what_is_missing(request, response, deadline));
+    }
     return response;
+  }
+
+  bool confirms(const BucketRequest& request, const HttpResponse& response) const override {
+    if (request.method == "DELETE")
+      return response.status == 204 ||
+             field_of(response.headers, "content-type").starts_with("application/json");
+    if (request.method == "POST") return response.headers.contains("location");
+    if (field_of(request.headers, "content-range").ends_with("/*")) return response.headers.contains("range");
+    return !json_text(parse_json(response.body), "/generation").empty();
   }
 
   std::string error_code(const HttpResponse& response) const override {
@@ -168,9 +175,8 @@ class GcsClient final : public BucketClient {
       for (const boost::json::value& element : elements.get_array()) {
         if (name == "prefixes") listing.prefixes.push_back(json_text(element, ""));
         if (name == "items")
-          listing.objects.push_back({json_text(element, "/name"),
-                                     parse_integer<std::uint64_t>(json_text(element, "/size")).value_or(0),
-                                     parse_timestamp_ms(json_text(element, "/timeCreated"))});
+          TRY(add_listed_object(listing, json_text(element, "/name"), json_text(element, "/size"),
+                                parse_timestamp_ms(json_text(element, "/timeCreated"))));
       }
     }
     return listing;
@@ -204,8 +210,27 @@ class GcsClient final : public BucketClient {
   }
 
  private:
-  /// A header that send() adds to a response with status 404.
+  /// A header that exchange() adds to a response with status 404.
   static constexpr const char* kCode = "error code";
+
+  /// S3's code for a response with status 404. GCS has no such codes, and does not promise its texts.
+  Result<std::string> what_is_missing(const BucketRequest& request, const HttpResponse& response,
+                                      MonotonicTime deadline) {
+    if (request.query.contains("upload_id")) return std::string("NoSuchUpload");
+    if (request.key.empty()) return std::string("NoSuchBucket");
+    if (response.body.find("No such object: ") != std::string::npos) return std::string("NoSuchKey");
+    // A key is the first one in the listing of its own prefix.
+    const auto send_once = [&](BucketRequest listing) -> Result<HttpResponse> {
+      TRY_ASSIGN(HttpResponse answer, send(listing, deadline));
+      if (answer.status != 200) return refusal(answer);
+      return answer;
+    };
+    TRY_ASSIGN(const Listing listing, list({request.key}, send_once));
+    if (std::ranges::count(listing.objects, request.key, &Listing::Object::key) == 0 &&
+        (!listing.objects.empty() || listing.next_page.empty()))
+      return std::string("NoSuchKey");
+    return make_error(Errc::unavailable, "the GCS store answered 404 for an object that may exist");
+  }
 
   static BucketRequest range_request(const PartedUpload& upload, std::uint64_t offset, std::string body,
                                      const std::string& total) {
@@ -233,7 +258,7 @@ class GcsClient final : public BucketClient {
         "--{0}\r\nContent-Type: application/json\r\n\r\n{1}\r\n"
         "--{0}\r\nContent-Type: application/octet-stream\r\n\r\n{2}\r\n--{0}--\r\n",
         boundary, boost::json::serialize(resource), request.body);
-    TRY_ASSIGN(HttpResponse response, send(upload, deadline));
+    TRY_ASSIGN(HttpResponse response, exchange(upload, deadline));
     response.headers["etag"] = json_text(parse_json(response.body), "/generation");
     return response;
   }

@@ -1,6 +1,8 @@
 // Amazon S3, and the stores that are compatible with it.
 #include <fmt/format.h>
 
+#include <algorithm>
+
 #include "base/bytes.h"
 #include "base/timestamp.h"
 #include "base/utf8.h"
@@ -37,6 +39,18 @@ HttpFields combined(HttpFields first, const HttpFields& second) {
   return first;
 }
 
+/// XML has no form for U+FFFE and U+FFFF. The backup's keys have no control characters.
+bool fits_into_xml(const std::string& key) {
+  return key.find("\xef\xbf\xbe") == std::string::npos && key.find("\xef\xbf\xbf") == std::string::npos;
+}
+
+/// S3 writes a space as '+'.
+Result<std::string> listed_key(std::string text, bool is_encoded) {
+  if (!is_encoded) return text;
+  std::ranges::replace(text, '+', ' ');
+  return percent_decode(text);
+}
+
 class S3Client final : public BucketClient {
  public:
   S3Client(const BucketOptions& options, const Url& endpoint, bool path_style,
@@ -49,7 +63,7 @@ class S3Client final : public BucketClient {
         http_(std::move(http)),
         credentials_(std::move(credentials)) {}
 
-  Result<HttpResponse> send(BucketRequest& request, MonotonicTime deadline) override {
+  Result<HttpResponse> exchange(BucketRequest& request, MonotonicTime deadline) override {
     TRY_ASSIGN(const AwsCredentials credentials, credentials_->get(deadline));
     RequestToSign sign{request.method, bucket_path_, query_text(request.query), request.headers};
     if (!request.key.empty() || bucket_path_.empty()) sign.path += "/" + percent_encode(request.key, "/");
@@ -65,6 +79,18 @@ class S3Client final : public BucketClient {
     if (response.has_value() && response->status >= 400 && rejects_credentials(error_code(*response)))
       credentials_->invalidate();
     return response;
+  }
+
+  bool confirms(const BucketRequest& request, const HttpResponse& response) const override {
+    if (request.method == "PUT" && !request.key.empty()) return !field_of(response.headers, "etag").empty();
+    if (request.method != "POST")
+      return response.status == 204 || response.headers.contains("x-amz-request-id");
+    // S3 sends the status and the headers first. If it then gives up, the body is empty or only a preamble.
+    const XmlElement root = XmlElement::parse(response.body);
+    if (root.name == "Error") return !root.find("Code").empty();
+    if (request.query.contains("uploads")) return !root.find("UploadId").empty();
+    // remove_batch() has another way if its answer is no result.
+    return request.query.contains("delete") || root.name.starts_with("CompleteMultipartUpload");
   }
 
   std::string error_code(const HttpResponse& response) const override {
@@ -89,6 +115,8 @@ class S3Client final : public BucketClient {
       message += "; check " + (used.has_value() && !used->source.empty() ? used->source : "the credentials");
     } else if (code == "NoSuchBucket") {
       message += "; create the bucket " + bucket_ + ", or correct its name";
+    } else if (code == "NoSuchKey") {  // the store has taken the bucket's name for the beginning of a key
+      message += "; if the endpoint has the bucket's name in it, remove that";
     } else if (code == "RequestTimeTooSkewed") {
       message += "; set this machine's clock";
     } else if (!region.empty() && region != region_) {
@@ -109,20 +137,24 @@ class S3Client final : public BucketClient {
   }
 
   Result<Listing> list(const ListQuery& query, Send send) const override {
-    BucketRequest request{"GET", "", {{"list-type", "2"}, {"prefix", query.prefix}}};
+    BucketRequest request{
+        "GET", "", {{"list-type", "2"}, {"prefix", query.prefix}, {"encoding-type", "url"}}};
     if (!query.after.empty()) request.query["start-after"] = query.after;
     if (query.is_delimited) request.query["delimiter"] = "/";
     if (!query.page.empty()) request.query["continuation-token"] = query.page;
     TRY_ASSIGN(const auto response, send(std::move(request)));
     const XmlElement page = XmlElement::parse(response.body);
     if (page.name != "ListBucketResult") return foreign_listing("an S3 store");
+    const bool is_encoded = page.find("EncodingType") == "url";  // some stores ignore the parameter
     Listing listing;
     for (const XmlElement& entry : page.children) {
-      if (entry.name == "CommonPrefixes") listing.prefixes.push_back(entry.find("Prefix"));
-      if (entry.name == "Contents")
-        listing.objects.push_back({entry.find("Key"),
-                                   parse_integer<std::uint64_t>(entry.find("Size")).value_or(0),
-                                   parse_timestamp_ms(entry.find("LastModified"))});
+      if (entry.name == "CommonPrefixes") {
+        TRY_ASSIGN(listing.prefixes.emplace_back(), listed_key(entry.find("Prefix"), is_encoded));
+      } else if (entry.name == "Contents") {
+        TRY_ASSIGN(std::string key, listed_key(entry.find("Key"), is_encoded));
+        TRY(add_listed_object(listing, std::move(key), entry.find("Size"),
+                              parse_timestamp_ms(entry.find("LastModified"))));
+      }
     }
     if (page.find("IsTruncated") != "true") return listing;
     listing.next_page = page.find("NextContinuationToken");
@@ -131,7 +163,14 @@ class S3Client final : public BucketClient {
     return listing;
   }
 
-  Result<void> remove_batch(const std::vector<std::string>& keys, Send send) const override {
+  Result<void> remove_batch(const std::vector<std::string>& all, Send send) const override {
+    std::vector<std::string> keys;
+    for (const std::string& key : all) {
+      if (fits_into_xml(key))
+        keys.push_back(key);
+      else
+        TRY(empty_if_missing(send({"DELETE", key})));
+    }
     for (std::size_t first = 0; first < keys.size(); first += kKeysPerDelete) {
       std::string body = "<Delete><Quiet>true</Quiet>";
       for (std::size_t i = first; i < std::min(keys.size(), first + kKeysPerDelete); ++i)
@@ -140,11 +179,12 @@ class S3Client final : public BucketClient {
       const auto response =
           send({"POST", "", {{"delete", ""}}, {{"content-type", "application/xml"}}, std::move(body)});
       // Stores without this operation refuse it in various ways. A single DELETE reports any other cause.
-      if (response.has_error() &&
-          (response.error().code == Errc::invalid_argument || response.error().code == Errc::not_found))
+      if (response.has_error() && response.error().code == Errc::invalid_argument)
         return make_error(Errc::unsupported, response.error().message);
       TRY(response);
       const XmlElement result = XmlElement::parse(response->body);
+      if (result.name != "DeleteResult")
+        return make_error(Errc::unsupported, "the store confirms no deletion");
       for (const XmlElement& entry : result.children) {
         if (entry.name != "Error" || entry.find("Code") == "NoSuchKey") continue;
         return make_error(
@@ -206,6 +246,9 @@ Result<std::unique_ptr<BucketClient>> create_s3_client(BucketOptions options) {
   TRY_ASSIGN(const Url endpoint,
              parse_endpoint(options.endpoint.empty() ? "s3." + options.region + ".amazonaws.com"
                                                      : options.endpoint));
+  if (endpoint.path == "/" + options.bucket)
+    return make_error(Errc::invalid_argument,
+                      "the endpoint ends with the bucket's name; remove " + endpoint.path + " from it");
   // A wildcard certificate does not cover a bucket with a dot in its name.
   const bool path_style =
       options.path_style.value_or(!options.endpoint.empty() || options.bucket.find('.') != std::string::npos);

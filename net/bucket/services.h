@@ -26,6 +26,9 @@ Result<HttpResponse> send_to(HttpClient& http, const std::string& url, const Htt
 std::string describe_answer(std::string_view store, int status, std::string code, std::string reason);
 /// True for the statuses after which a retry may succeed.
 bool is_temporary_status(int status);
+/// Fails if a field is missing, because an object of size 0 would count as damaged.
+Result<void> add_listed_object(Listing& listing, std::string key, const std::string& size,
+                               std::optional<std::int64_t> modified_ms);
 /// The error for a listing that cannot be parsed.
 Error foreign_listing(std::string_view store);
 

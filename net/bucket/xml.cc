@@ -10,8 +10,13 @@ using boost::property_tree::ptree;
 
 XmlElement to_element(const std::string& name, const ptree& tree) {
   XmlElement element{name, tree.data(), {}};
-  for (const auto& [child_name, child] : tree)
-    if (child_name != "<xmlattr>") element.children.push_back(to_element(child_name, child));
+  for (const auto& [child_name, child] : tree) {
+    if (child_name != "<xmlattr>") {
+      element.children.push_back(to_element(child_name, child));
+      continue;
+    }
+    for (const auto& [attribute, value] : child) element.attributes[attribute] = value.data();
+  }
   return element;
 }
 

@@ -1,16 +1,18 @@
 #pragma once
 
+#include <map>
 #include <string>
 #include <string_view>
 #include <vector>
 
 namespace sluice::net {
 
-/// An element of an XML response, without its attributes.
+/// An element of an XML response.
 struct XmlElement {
   std::string name;
   std::string text;
   std::vector<XmlElement> children;
+  std::map<std::string, std::string> attributes{};
 
   /// Returns the root element. It has no name if `document` is malformed.
   static XmlElement parse(const std::string& document);

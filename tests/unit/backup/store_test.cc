@@ -6,6 +6,7 @@
 #include <fstream>
 
 #include "backup/store/location.h"
+#include "backup/store/store_errors.h"
 #include "net/bucket/signature.h"
 #include "tests/support/fake_http_server.h"
 #include "tests/support/temp_dir.h"
@@ -127,6 +128,13 @@ TEST_F(CredentialsTest, MissingCredentialsNameTheVariables) {
   EXPECT_THAT(key(), HasSubstr("set AWS_ACCESS_KEY_ID"));
 }
 
+/// The answer of a store that has written an object.
+sluice::testing::FakeResponse stored(std::string body = "") {
+  auto response = respond(std::move(body));
+  response.headers["etag"] = "\"1\"";
+  return response;
+}
+
 class S3StoreTest : public CredentialsTest {
  protected:
   std::unique_ptr<ObjectStore> open(FakeHttpServer::Handler handler, const std::string& options = "") {
@@ -140,7 +148,7 @@ class S3StoreTest : public CredentialsTest {
 };
 
 TEST_F(S3StoreTest, StoreThatIgnoresConditionsNeedsAnOptOut) {
-  const auto accept = [](const FakeRequest&) { return respond("<ListBucketResult></ListBucketResult>"); };
+  const auto accept = [](const FakeRequest&) { return stored("<ListBucketResult></ListBucketResult>"); };
   EXPECT_THAT(open(accept)->prepare_for_writing().error().message, HasSubstr("conditional-writes=false"));
   EXPECT_TRUE(open(accept, "&conditional-writes=false")->prepare_for_writing().has_value());
 }
@@ -165,7 +173,7 @@ TEST_F(S3StoreTest, StoreWithoutBatchDeleteGetsSingleRequests) {
   std::atomic<int> singles{0};
   const auto store = open([&](const FakeRequest& request) {
     ++(request.method == "DELETE" ? singles : batches);
-    return request.method == "DELETE" ? respond("")
+    return request.method == "DELETE" ? respond("", 204)
                                       : respond("<Error><Code>NotImplemented</Code></Error>", 400);
   });
   EXPECT_TRUE(store->remove({"a", "b"}).has_value() && store->remove({"c"}).has_value());
@@ -177,7 +185,7 @@ TEST_F(S3StoreTest, EndpointKeepsItsPath) {
     const auto store = open(
         [](const FakeRequest& request) {
           EXPECT_EQ(request.path, "/storage/v1/s3/bucket/p/app.db/a");
-          return respond("");
+          return stored();
         },
         path + std::string("/app.db"));
     EXPECT_TRUE(store->put("a", as_bytes("x"), 0, IfExists::fail).has_value());
@@ -190,7 +198,8 @@ TEST_F(S3StoreTest, PartsOfAHugeObjectHaveOneSize) {
   const auto store = open([&](const FakeRequest& request) {
     MutexLock lock(mutex);
     if (request.query.contains("partNumber")) sizes[request.query.at("partNumber")] = request.body.size();
-    return respond("<R><UploadId>u</UploadId></R>");
+    return stored(request.query.contains("uploads") ? "<R><UploadId>u</UploadId></R>"
+                                                    : "<CompleteMultipartUploadResult/>");
   });
   const auto writer = store->create("big", 0, IfExists::fail).value();
   writer->expect_size(std::uint64_t{80'000} << 20);
@@ -205,9 +214,9 @@ TEST_F(S3StoreTest, GcsAndAzureListingsContinue) {
     const bool is_first = !request.query.contains("pageToken") && !request.query.contains("marker");
     const char* const text =
         request.query.contains("comp")
-            ? "<EnumerationResults><Blobs><Blob><Name>p/{}</Name></Blob></Blobs><NextMarker>{}</NextMarker></"
-              "EnumerationResults>"
-            : R"({{"kind": "storage#objects", "items": [{{"name": "p/{}"}}], "nextPageToken": "{}"}})";
+            ? "<EnumerationResults><Blobs><Blob><Name>p/{}</Name><Content-Length>1</Content-Length></Blob>"
+              "</Blobs><NextMarker>{}</NextMarker></EnumerationResults>"
+            : R"({{"kind": "storage#objects", "items": [{{"name": "p/{}", "size": "1"}}], "nextPageToken": "{}"}})";
     return respond(fmt::format(fmt::runtime(text), is_first ? "a" : "b", is_first ? "next" : ""));
   });
   for (const std::string url : {"gs://bucket/p", "abs://account@bucket/p"}) {
@@ -221,7 +230,7 @@ TEST_F(S3StoreTest, GcsGetsAPartAgainUntilItHasAllOfIt) {
   set("STORAGE_EMULATOR_HOST", "unused");
   std::vector<std::string> ranges;
   FakeHttpServer server([&ranges](const FakeRequest& request) {
-    auto response = respond("{}");
+    auto response = respond(R"({"generation": "1"})");
     response.headers["location"] = "http://elsewhere/?upload_id=u";
     if (request.method != "PUT") return response;
     ranges.push_back(request.headers.at("content-range"));
@@ -240,13 +249,96 @@ TEST_F(S3StoreTest, UnansweredWriteIsNeverFollowedByOtherContent) {
   const auto store = open(
       [&answers](const FakeRequest& request) {
         EXPECT_EQ(request.body, "first");
-        return respond("", answers ? 200 : 504);
+        return answers ? stored() : respond("", 504);
       },
       "&conditional-writes=false");
   EXPECT_EQ(store->put("a", as_bytes("first"), 0, IfExists::fail).error().code, Errc::unavailable);
   EXPECT_EQ(store->put("a", as_bytes("second"), 0, IfExists::fail).error().code, Errc::unavailable);
   answers = true;
   EXPECT_EQ(store->put("a", as_bytes("third"), 0, IfExists::fail).error().code, Errc::exists);
+}
+
+TEST_F(S3StoreTest, AnswerWithoutEvidenceDecidesNothingInAnyService) {
+  set("AWS_ACCESS_KEY_ID", "key");
+  set("AWS_SECRET_ACCESS_KEY", "secret");
+  set("STORAGE_EMULATOR_HOST", "unused");
+  set("AZURE_STORAGE_KEY", "c2VjcmV0");
+  auto partial = respond("half", 206);
+  partial.headers["content-range"] = "bytes 0-7/8";
+  for (const auto& answer : {respond(""), respond("Not Found", 404), respond("", 403), partial}) {
+    FakeHttpServer server([&answer](const FakeRequest&) { return answer; });
+    for (const std::string url : {"s3://bucket/p", "gs://bucket/p", "abs://account@bucket/p"}) {
+      SCOPED_TRACE(fmt::format("{} {}", url, answer.status));
+      const auto store = open_store(Location::parse(url + "?endpoint=" + server.url()).value(), 1).value();
+      const auto is_plain_failure = [](const auto& result) {
+        return result.has_error() && !is_object_damage(result.error());
+      };
+      Bytes content(8);
+      EXPECT_TRUE(is_plain_failure(store->read_some("a", 0, content)));
+      EXPECT_TRUE(is_plain_failure(store->list("", "")));
+      EXPECT_TRUE(is_plain_failure(store->put("a", content, 0, IfExists::fail)));
+      EXPECT_TRUE(is_plain_failure(store->remove({"a"})));
+    }
+  }
+}
+
+TEST_F(S3StoreTest, NoSuchKeyIsNoEmptyListing) {
+  const auto store =
+      open([](const FakeRequest&) { return respond("<Error><Code>NoSuchKey</Code></Error>", 404); });
+  Bytes content(1);
+  EXPECT_EQ(store->read("a", 0, content).error().code, Errc::not_found);
+  const Error error = store->list("", "").error();
+  EXPECT_EQ(error.code, Errc::invalid_argument);
+  EXPECT_THAT(error.message, HasSubstr("the endpoint has the bucket's name"));
+}
+
+TEST_F(S3StoreTest, GcsObjectIsMissingIfTheAnswerOrAListingSaysSo) {
+  set("STORAGE_EMULATOR_HOST", "unused");
+  FakeHttpServer server([](const FakeRequest& request) {
+    if (request.path.ends_with("named")) return respond("No such object: bucket/named", 404);
+    if (!request.query.contains("prefix")) return respond("Not Found", 404);
+    return respond(request.query.at("prefix") == "unlisted"
+                       ? R"({"kind": "storage#objects"})"
+                       : R"({"kind": "storage#objects", "items": [{"name": "listed", "size": "1"}]})");
+  });
+  const auto store = open_store(Location::parse("gs://bucket?endpoint=" + server.url()).value(), 1).value();
+  Bytes content(1);
+  EXPECT_EQ(store->read("named", 0, content).error().code, Errc::not_found);
+  EXPECT_EQ(server.requests(), 1);
+  EXPECT_EQ(store->read("unlisted", 0, content).error().code, Errc::not_found);
+  EXPECT_EQ(store->read("listed", 0, content).error().code, Errc::unavailable);
+}
+
+TEST_F(S3StoreTest, ListedNamesAreDecodedOnlyIfTheStoreHasEncodedThem) {
+  set("AZURE_STORAGE_KEY", "c2VjcmV0");
+  const auto name_in = [](const std::string& url, const std::string& page) {
+    FakeHttpServer server([&page](const FakeRequest&) { return respond(page); });
+    const auto store = open_store(Location::parse(url + "?endpoint=" + server.url()).value(), 1).value();
+    const auto names = store->list_directories("");
+    return names.has_value() ? names->at(0) : names.error().message;
+  };
+  set("AWS_ACCESS_KEY_ID", "key");
+  set("AWS_SECRET_ACCESS_KEY", "secret");
+  const std::string s3 =
+      "<ListBucketResult><CommonPrefixes><Prefix>p/a+%2B%EF%BF%BF/</Prefix></CommonPrefixes>";
+  EXPECT_EQ(name_in("s3://b/p", s3 + "<EncodingType>url</EncodingType></ListBucketResult>"),
+            "a +\xef\xbf\xbf");
+  EXPECT_EQ(name_in("s3://b/p", s3 + "</ListBucketResult>"), "a+%2B%EF%BF%BF");
+  EXPECT_THAT(name_in("s3://b/q", s3 + "</ListBucketResult>"), HasSubstr("as if it were below 'q/'"));
+  EXPECT_EQ(
+      name_in("abs://a@b/p",
+              "<EnumerationResults><Blobs><BlobPrefix><Name Encoded='true'>p%2F%EF%BF%BF%25u0081%2F</Name>"
+              "</BlobPrefix></Blobs></EnumerationResults>"),
+      "\xef\xbf\xbf\xc2\x81");
+}
+
+TEST_F(S3StoreTest, MissingFileOfCredentialsIsNoMissingObject) {
+  FakeHttpServer server([](const FakeRequest&) { return respond("", 500); });
+  set("AWS_CONTAINER_CREDENTIALS_FULL_URI", server.url() + "/credentials");
+  set("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file("secret") + ".missing");
+  const auto store = open_store(Location::parse("s3://b?endpoint=" + server.url()).value(), 1).value();
+  Bytes content(1);
+  EXPECT_FALSE(is_object_damage(store->read("a", 0, content).error()));
 }
 
 TEST_F(S3StoreTest, ArchivedObjectIsDamage) {
@@ -270,7 +362,7 @@ TEST_F(S3StoreTest, MultipartUploadThatFailsAfterStatus200IsAborted) {
           return respond("<R><UploadId>u</UploadId></R>");
         }
         if (request.method == "DELETE") aborted = true;
-        return respond(request.method == "POST" ? "<Error><Code>InternalError</Code></Error>" : "");
+        return stored(request.method == "POST" ? "<Error><Code>InternalError</Code></Error>" : "");
       },
       "&sse-kms-key-id=alias/backup");
   EXPECT_THAT(store->put("big", Bytes(9u << 20), 0, IfExists::fail).error().message,
