@@ -4,7 +4,7 @@ import os
 import re
 from pathlib import Path
 
-from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute
+from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute, retention
 from backup_clouds_test import CloudCase
 from backup_s3_test import S3Case
 from cases import ROOT, wait_until
@@ -62,16 +62,21 @@ class InDirectory(EveryName, BackupCase):
 
 class InMinio(EveryName, S3Case):
     def test_objects_expire_although_xml_cannot_name_them(self):
-        node = self.backed_up(extra=COMPACTING)
+        node = self.backed_up(extra=[*COMPACTING, *retention("3s")])
+        self.write_history(node, 1, NOT_IN_XML[0])
 
-        def first_upload_has_gone():
+        def snapshots():
+            listing = self.server.request("GET", "?encoding-type=url&list-type=2&prefix=prod%2Ftenant%EF%BF%BF.db%2F0009%2F")
+            return set(re.findall(rb"<Key>([^<]+)", listing))
+
+        first = snapshots()
+        self.assertEqual(len(first), 1)
+
+        def first_snapshot_has_gone():
             add_rows(node.path(NOT_IN_XML[0]), 1)
-            return self.server.request("GET", key) is None
+            return not first & snapshots()
 
-        self.write_history(node, 2, NOT_IN_XML[0])
-        key = f"/prod/tenant%EF%BF%BF.db/0000/{2:016x}-{2:016x}.ltx"
-        self.assertIsNotNone(self.server.request("GET", key))
-        wait_until(first_upload_has_gone, 60, "compaction removes an upload", interval=0.1)
+        wait_until(first_snapshot_has_gone, 60, "the first snapshot expires", interval=0.1)
 
     def test_pasted_url_is_refused_and_its_folder_stays_reachable(self):
         mount = ["mount", "--data", self.root + "/data", self.root + "/mount", "--backup"]

@@ -14,6 +14,7 @@ import subprocess
 import tempfile
 import threading
 import time
+import urllib.parse
 
 from backup_case import COMPACTING, FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, now, retention
 from cases import BINARY, OTHER_USER, USER, as_root, as_user, connect, count, settled_position, wait_until
@@ -390,7 +391,7 @@ class Uploads(BackupCase):
                                env={**os.environ, "SLUICE_URL": theirs.url}, stdout=subprocess.DEVNULL, timeout=60)
             self.assertEqual(os.listdir(shell), [])
         self.sync(theirs)
-        self.assertEqual([self.restored(name) for name in names], contents)
+        self.assertEqual([self.restored(urllib.parse.quote(name)) for name in names], contents)
 
     def test_failover_continues_one_history(self):
         first, second = self.elected_pair(extra=["--backup", self.url(), *FAST], ttl="3s")
