@@ -97,7 +97,8 @@ class InMinio(EveryName, S3Case):
         node.start()
 
         def failing():
-            return {labels: value != "0" for labels, value in re.findall(r"^sluice_backup_failing{(.*)} (.*)", node.get("/metrics")[1].decode(), re.MULTILINE)}
+            samples = re.findall(r"^sluice_backup_failing{(.*)} (.*)", node.get("/metrics")[1].decode(), re.MULTILINE)
+            return {labels: value != "0" for labels, value in samples}
 
         url = f'url="s3://{BUCKET}/prod"'
         expected = {url + ',store="1"': False, url + ',store="2"': True, f'url="file://{self.directory}"': False}

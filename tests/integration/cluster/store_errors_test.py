@@ -7,6 +7,7 @@ import collections
 import itertools
 import os
 import shutil
+import sqlite3
 import subprocess
 import sys
 import tempfile
@@ -20,6 +21,8 @@ from object_stores import Minio, use_credentials
 
 # Only a flush uploads, so that an operation makes its own requests.
 ON_REQUEST = ["--backup-interval", "1h", "--set", "backup.verify-interval=0", *NO_COMPACTION]
+# A flush would hide a false confirmation, because it compares the backup with the node and repairs it.
+CONFIRMING = ["--sync", "backup", "--sync-timeout", "60s", *ON_REQUEST]
 TWO_PARTS = 8_500_000
 
 
@@ -37,6 +40,14 @@ def succeeds(*arguments):
     done = subprocess.run([BINARY, *arguments], capture_output=True, timeout=120 * PATIENCE, check=False)
     assert done.returncode in (0, 1, 3), done  # a crash is no orderly failure
     return done.returncode == 0
+
+
+def commits_two_parts(path):
+    try:
+        execute(path, f"CREATE TABLE large AS SELECT randomblob({TWO_PARTS})")
+    except sqlite3.OperationalError:
+        return False
+    return True
 
 
 class FaultyStoreCase(BackupCase):
@@ -254,28 +265,34 @@ class Sample(SweepCase):
 class CompleteSweepCase(SweepCase):
     """Each subclass takes two kinds, so that no case runs for too long."""
 
-    def sweep_parts(self, name, write):
-        node = self.backed_up(extra=ON_REQUEST)
+    def sweep_parts(self, node, name, store):
+        """`store(path)` writes the path, and returns whether the node reports it as stored."""
         self.change(node)
         self.sync(node)
 
         def attempt(fault):
             path = Path(node.path(f"{next(self.changes)}{name}"))
-            write(path)
-            is_flushed = self.flushes(node, fault)
-            if not is_flushed:
+            with self.relay.injecting(fault):
+                is_confirmed = store(path)
+            if not is_confirmed:
                 self.await_flush(node)
             self.assertTrue(list((self.stored(path.name) or {}).values()) == [content_of(path)])
             path.unlink()
-            return is_flushed
+            return is_confirmed
 
         self.sweep_node(attempt, least=4, text="upload")  # the beginning, two parts and the completion
 
     def test_file_in_parts(self):
-        self.sweep_parts("video", lambda path: path.write_bytes(os.urandom(TWO_PARTS)))
+        node = self.backed_up(extra=ON_REQUEST)  # with CONFIRMING, it would upload each write on its own
+
+        def store(path):
+            path.write_bytes(os.urandom(TWO_PARTS))
+            return succeeds("backup", "flush", "--url", node.url)
+
+        self.sweep_parts(node, "video", store)
 
     def test_database_in_parts(self):
-        self.sweep_parts("large.db", lambda path: execute(path, f"CREATE TABLE t AS SELECT randomblob({TWO_PARTS})"))
+        self.sweep_parts(self.backed_up(extra=CONFIRMING), "large.db", commits_two_parts)
 
 
 class EveryRefusal(CompleteSweepCase):
@@ -309,14 +326,13 @@ class KnownCases(FaultyStoreCase):
             self.assertTrue(fault.hit)
 
     def test_aborted_completion_is_repeated(self):
-        node = self.backed_up(extra=ON_REQUEST)
-        video = os.urandom(TWO_PARTS)
-        Path(node.path("video")).write_bytes(video)
+        node = self.backed_up(extra=CONFIRMING)
+        self.change(node)
         fault = Fault("200 with a preamble", text="?uploadId=")
         with self.relay.injecting(fault):
-            self.sync(node)
+            self.assertTrue(commits_two_parts(node.path("app.db")))
         self.assertRegex(fault.hit, "^POST")
-        self.assertTrue(self.stored("video") == {"one": video})
+        self.assertTrue(self.stored("app.db") == {"one.db": dump(node.path("app.db"))})
 
     def test_restore_of_everything_misses_a_database_that_the_store_has_never_taken(self):
         node, _, latest = self.backup_with_point()
