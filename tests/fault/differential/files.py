@@ -97,9 +97,10 @@ def in_wal_mode(name):
 
 
 def is_locked(path):
+    """Leaves out the end of SQLite's SHARED range, where a node guards its backing files."""
     with open(path, "r+b") as file:
         try:
-            fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 0x40000000 + 256)
         except OSError:
             return True
     return False
