@@ -309,7 +309,8 @@ Result<void> upgrade(const ClientArguments& a) {
   while (monotonic_now() < deadline) {
     std::this_thread::sleep_for(std::chrono::milliseconds(20));  // no notification to wait for
     const auto now = running_program(client);
-    if (now.has_value() && now->refused_upgrades > before.refused_upgrades)
+    if (now.has_value() &&
+        now->refused_upgrades > (now->process == before.process ? before.refused_upgrades : 0))
       return make_error(
           Errc::unsupported,
           "the installed program cannot take over, so the node keeps the current one; see its log");

@@ -325,6 +325,10 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     remains_primary_ = inherited_lease_.has_value();
   }
   TRY(fence_orphans());
+  if (descriptors_ != nullptr && descriptors_->take(kFailedProgramName)) {
+    note_refused_upgrade();
+    descriptors_->drop(kFailedProgramName);
+  }
   store_->guard().start(descriptors_);
   if (store_->manifest().empty()) TRY(storage::check_adopted_tree(store_->fs_dir(), store_->options()));
   if (!is_hot_restart_) TRY(storage::delete_replaced_databases(*store_));

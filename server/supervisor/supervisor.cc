@@ -383,7 +383,7 @@ bool Supervisor::can_hot_restart() {
 void Supervisor::count_failure() {
   if (fallback_) {
     LOG_ERROR("the new program {} failed to start; reverting to the previous program", path_);
-    executable_ = std::move(fallback_);
+    kept_.keep(kFailedProgramName, std::exchange(executable_, std::move(fallback_)));
     start_at_ = Clock::now();
     return;
   }

@@ -72,6 +72,8 @@ void kill_container();
 /// Names the descriptors of the resources that two workers cannot have at once: the lock of the data
 /// directory and the listening sockets. The supervisor can take these from a dead worker that cannot exit.
 inline constexpr std::string_view kExclusivePrefix = "exclusive-";
+/// The supervisor keeps a descriptor of this name for the worker that follows a failed upgrade.
+inline constexpr const char* kFailedProgramName = "failed-program";
 /// Stores `directory_lock` and this process's listening sockets under such names, except `inheritable`, which
 /// the next worker takes over.
 Result<void> keep_exclusive(DescriptorStore& descriptors, int directory_lock, int inheritable);

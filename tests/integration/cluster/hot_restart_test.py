@@ -520,6 +520,21 @@ class Upgrade(HotRestartCase):
         node.wait_worker(after=before)
         node.stop()
 
+    def test_reverted_upgrade_is_reported(self):
+        node = Node(self.program, self.root, "primary")
+        self.addCleanup(node.close)
+        node.start()
+        broken = os.path.join(self.root, "broken")
+        with as_root(), open(BINARY, "rb") as original, open(broken, "wb") as copy:
+            copy.write(original.read().replace(b"SLUICE_SUPERVISOR", b"SLUICE_SUPERVISOX"))  # it fails only as a worker
+            os.chmod(broken, 0o755)
+        self.replace_program(broken)
+        self.assertIn("cannot take over", self.sluice("upgrade", "--url", node.url, code=1)[1])
+        self.assertIn("reverting to the previous program", node.log_tail())
+        self.replace_program(BINARY)
+        self.assertIn("took over", self.sluice("upgrade", "--url", node.url)[0])
+        node.stop()
+
 
 if __name__ == "__main__":
     unittest.main()
