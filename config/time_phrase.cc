@@ -171,6 +171,8 @@ Result<std::int64_t> parse_phrase(std::string text, std::optional<std::int64_t> 
   if (std::regex_match(text, kSinceBoot))
     return make_error(Errc::invalid_argument,
                       "counts from a boot; take the time from `journalctl -o short-iso`");
+  if (static const std::regex kCapitalM(R"(\d ?M(?![A-Za-z]).* ago)"); std::regex_search(text, kCapitalM))
+    return make_error(Errc::invalid_argument, "can mean minutes or months; write the word");
   const std::string lower = boost::iequals(text, "yesterday") ? "1 day ago" : boost::to_lower_copy(text);
   if (now_ms && lower.ends_with(" ago")) return parse_ago(lower.substr(0, lower.size() - 4), *now_ms);
   const Result<WallTime> wall = split_wall_time(text);

@@ -89,8 +89,8 @@ TEST_F(TimePhrase, RefusesToGuess) {
                                       {"[ 1234.567890]", "short-iso"}})
     EXPECT_THAT(parsed(phrase), HasSubstr(cause));
   for (const char* phrase :
-       {"", " ", "tomorrow", "25:00", "13:00 pm", "14", "ago", "1.5 months ago", "01/02/2026", "14:00 15:00",
-        "2026-12-24 14:00:61", "2026-12-24 14", "14:00 +25:00", "Dec 24 26 14:00"})
+       {"", " ", "tomorrow", "25:00", "13:00 pm", "14", "ago", "1.5 months ago", "1M ago", "01/02/2026",
+        "14:00 15:00", "2026-12-24 14:00:61", "2026-12-24 14", "14:00 +25:00", "Dec 24 26 14:00"})
     EXPECT_TRUE(parse_time_phrase(phrase, 0).has_error()) << phrase;
 }
 
