@@ -236,6 +236,12 @@ std::set<std::string> ConnectionFence::databases_in_use_below(std::string_view d
 
 // The side files move with their database. Its next connection recovers them, as if its clients had died.
 int ConnectionFence::rename_directory(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced) {
+  // A fence cannot be taken back, so the rename must not fail for a cause that is known already.
+  std::vector<DirectoryEntry> entries;
+  const auto is_child = [](const DirectoryEntry& entry) { return entry.name != "." && entry.name != ".."; };
+  if (op.replaces && p_.tree.list(std::string(op.new_path), 0, entries) == 0 &&
+      std::ranges::any_of(entries, is_child))
+    return ENOTEMPTY;
   for (const std::string& database : databases_in_use_below(op.path)) fenced.push_back(begin(database));
   if (const int rc = perform(); rc != 0) return rc;
   for (Fenced& one : fenced) one.database.replace(0, op.path.size(), op.new_path);

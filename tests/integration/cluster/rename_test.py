@@ -591,6 +591,16 @@ class WhileWritten(RenameCase):
         nodes = self.pair()
         self.check_moves(nodes[0], nodes, ("directory", "file"))
 
+    def test_failed_move_leaves_the_connections_alone(self):
+        primary, _ = self.pair()
+        for name in "app/a.db", "other/b.db":
+            self.create(primary, name, 1)
+        with contextlib.closing(connect(primary.path("app/a.db"))) as db:
+            db.execute("INSERT INTO t(text) VALUES('before')")
+            self.assertRaisesRegex(OSError, "not empty", os.rename, primary.path("app"), primary.path("other"))
+            db.execute("INSERT INTO t(text) VALUES('after')")
+        self.assertEqual(count(primary.path("app/a.db")), 3)
+
     def test_move_keeps_every_quorum_commit(self):
         nodes = self.elected_pair(["--sync", "2"])
         self.check_moves(nodes[0], nodes, ("directory", "file"))
