@@ -156,9 +156,9 @@ void forget_damaged_content(storage::Store& store, NodeContents& contents,
 
 }  // namespace
 
-Result<void> check_import_name(const storage::Store& store, const std::string& name) {
+Result<void> check_import_name(const std::string& name) {
   TRY(storage::check_database_name(name));
-  if (!store.is_logged(name)) TRY(storage::check_new_database(store, name));
+  TRY(storage::check_carried({.path = name, .is_database = true}, {}));  // its handler knows the stores
   for (const std::string_view suffix : {"-journal", "-wal", "-shm"}) {
     if (name.ends_with(suffix))
       return make_error(Errc::invalid_argument,
@@ -297,7 +297,7 @@ net::Route Api::route_admitted(const Endpoint& endpoint, const net::ServerReques
     return route;
   }
   if (endpoint.kind == RouteKind::upload) {  // before the client sends the file
-    if (const Result<void> valid = check_import_name(node_.store(), request.path[2]); valid.has_error())
+    if (const Result<void> valid = check_import_name(request.path[2]); valid.has_error())
       return {RouteKind::reply, net::error_response(valid.error())};
   }
   const auto handle = [this, &endpoint, grant, role](const net::ServerRequest& complete) {
@@ -733,6 +733,7 @@ Api::Response Api::import_upload(const Call& call) {
   const net::ServerRequest& request = call.request;
   const std::string& name = request.path[2];
   storage::Store& store = node_.store();
+  if (!store.is_logged(name)) TRY(storage::check_new_database(store, name));
   const ProgressBoard::Entry progress(progress_, request.parameter("progress"));
   if (!import_mutex_.try_lock()) return make_error(Errc::busy, "another import is running");
   const MutexLock lock(import_mutex_, std::adopt_lock);
@@ -799,7 +800,8 @@ Api::Response Api::branch(const Call& call) {
     return make_error(Errc::invalid_argument,
                       "'" + timestamp + "' is not a past time such as 2026-12-24T10:00:00Z");
   TRY(storage::check_database_name(source));
-  TRY(check_import_name(store, name));
+  TRY(check_import_name(name));
+  TRY(storage::check_new_database(store, name));
   TRY(storage::check_name_is_free(store, name));  // before the copy, which can take long
   if (store.find(source) != nullptr || (!time_ms && store.is_damaged(source))) TRY(captured_database(call));
   TRY_ASSIGN(const DatabaseCopy copy,

@@ -221,6 +221,6 @@ class Api final : public net::HttpHandler {
 };
 
 /// Returns Errc::invalid_argument if `name` is invalid, or reserved for a SQLite side file or a virtual file.
-Result<void> check_import_name(const storage::Store& store, const std::string& name);
+Result<void> check_import_name(const std::string& name);
 
 }  // namespace sluice::server
