@@ -12,6 +12,7 @@ inline int refusal_of_name(const Result<void>& verdict) {
   if (verdict.has_value()) return 0;
   LOG_WARN("refused {}", verdict.error().message);
   if (verdict.error().code == Errc::no_space) return ENOSPC;
+  if (verdict.error().code == Errc::exists) return EPERM;
   return verdict.error().code == Errc::too_large ? ENAMETOOLONG : EILSEQ;
 }
 

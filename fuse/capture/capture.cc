@@ -689,11 +689,9 @@ int CaptureImpl::may_open(const Op& op) {
     return EIO;
   }
   // I23. The first connection would take a WAL that has been removed or cut for an empty one.
-  const bool may_be_foreign =
-      op.file == FileKind::wal
-          ? database != nullptr && database->pipeline().may_have_lost_wal()
-          : op.file == FileKind::database && context_.store.guard().is_suspect(std::string(op.path));
-  if (may_be_foreign && !op.own && has_foreign_change(op.database)) return EIO;
+  if (database != nullptr && op.file == FileKind::wal && !op.own &&
+      database->pipeline().may_have_lost_wal() && has_foreign_change(op.database))
+    return EIO;
   if (database != nullptr && op.file == FileKind::wal) database->wal_keeper().reveal();
   if (database != nullptr && op.parked && may_begin_copy(op) && database->leftover_wal().affects_copy())
     database->leftover_wal().prepare_copy();

@@ -11,7 +11,10 @@ namespace {
 /// Errc::unavailable if the files do not continue the log.
 Result<void> require_logged_content(storage::Store& store, storage::Database& database,
                                     storage::LastStop stop) {
-  TRY_ASSIGN(const auto state, storage::reconcile_with_log(store, database, stop));
+  TRY_ASSIGN(const bool was_changed,
+             store.markers().exists(storage::Marker::foreign_change, database.name()));
+  TRY_ASSIGN(const auto state, storage::reconcile_with_log(
+                                   store, database, was_changed ? storage::LastStop::foreign_change : stop));
   if (state == storage::FileState::unrelated)
     return make_error(Errc::unavailable, "its files do not continue its change log");
   if (state == storage::FileState::rolled_forward)
@@ -23,8 +26,7 @@ Result<void> require_logged_content(storage::Store& store, storage::Database& da
 Result<void> check_files(storage::Store& store, storage::Database& database, const CleanStop& last_run) {
   const std::string& name = database.name();
   TRY_ASSIGN(const bool was_changed, store.markers().exists(storage::Marker::foreign_change, name));
-  // As after a power failure, any page may be old, and the log may have what the files lack.
-  if (was_changed) return require_logged_content(store, database, storage::LastStop::power_failure);
+  if (was_changed) return require_logged_content(store, database, storage::LastStop::foreign_change);
   if (last_run.was_removed_offline(store, name))
     return make_error(Errc::unavailable, "its file disappeared while the node was stopped");
   TRY_ASSIGN(const bool exists, file_exists(store.fs(), store.backing_path(name)));

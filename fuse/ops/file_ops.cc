@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "base/os.h"
 #include "fuse/files/kind.h"
+#include "fuse/name_refusal.h"
 #include "fuse/ops/hard_links.h"
 #include "fuse/ops/tree_change.h"
 #include "fuse/protocol.h"
@@ -67,6 +68,16 @@ ByteSpan read_buffer(std::size_t size) {
 
 constexpr int kTouch = FUSE_SET_ATTR_MTIME | FUSE_SET_ATTR_MTIME_NOW;  ///< what ChangeNotifier sets
 
+// I23. It goes by the name, because a database that has been emptied or removed looks like an ordinary file.
+bool is_changed_behind_mount(const OperationParts& parts, const Request& request, const std::string& path) {
+  if (parts.store == nullptr || parts.own_threads.contains(request.thread_id())) return false;
+  const auto is_changed = [&parts](const std::string& name) {
+    return !name.empty() && parts.store->guard().is_suspect(name) &&
+           ObserverSwitch::Use(parts.observers)->side_files().has_foreign_change(name);
+  };
+  return is_changed(path) || is_changed(storage::side_file_base(path));
+}
+
 }  // namespace
 
 bool may_be_sqlite_open(int flags) {
@@ -106,6 +117,7 @@ void FileOps::create(Request request, InodeId parent, const std::string& name, m
       creation.gid = database.st_gid;
     }
   }
+  if (is_changed_behind_mount(p_, request, path)) return request.error(EIO);
   op.path = path;
   op.database = database_of(op.file, path);
   if (op.file == FileKind::super_journal) op.write_only = false;  // SQLite creates it with O_EXCL
@@ -190,6 +202,7 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const 
     open_virtual(request, id, flags);
     return;
   }
+  if (node->linked && is_changed_behind_mount(p_, request, node->names->path)) return request.error(EIO);
   Op op = open_op(OpKind::open, request, flags);
   if (open_nodes_.is_ordinary(node->kind, node->names->path) && (op.write_access || node->opens != 0)) {
     if (const int err = check_ordinary_open(*node, flags, is_retry))
@@ -282,6 +295,11 @@ void FileOps::flush(Request request, InodeId id, HandleId handle, const FilePubl
   const auto file = p_.handles.find(handle);
   const auto before = file && file->write_access ? p_.nodes.find(id) : std::nullopt;
   if (!before || (before->kind != FileKind::plain && !file->write_only)) return then(std::move(request));
+  // Writes to a WAL can bypass the check in write_now().
+  if (const std::string& path = before->names->path;
+      before->kind == FileKind::wal && before->linked && p_.store != nullptr)
+    if (const int refusal = refusal_of_name(storage::check_side_name(*p_.store, path, path)))
+      return request.error(refusal);
   kinds_.before_flush(std::move(request), id, handle, [this, id, then](Request classified) {
     const auto node = open_nodes_.find_node(id);
     if (!node || node->kind != FileKind::plain) return then(std::move(classified));
@@ -375,6 +393,10 @@ void FileOps::write_now(Request request, const WriteRequest& write, ByteView dat
   if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
   const auto handle = write.offset == 0 && !write.is_mapped ? p_.handles.find(write.handle) : std::nullopt;
   if (handle && kinds_.before_first_page(*node, *handle, data)) node = p_.nodes.find(write.node);
+  // SQLite opens its side files for reading too.
+  if (handle && handle->write_only && node->linked && is_observed(node->kind) && p_.store != nullptr)
+    if (const int refusal = refusal_of_name(storage::check_side_name(*p_.store, node->names->path, data)))
+      return request.error(refusal);
   if (is_observed(node->kind)) return write_observed(std::move(request), *node, write, data);
   write_plain(std::move(request), *node, write, data);
 }

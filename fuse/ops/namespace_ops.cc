@@ -23,6 +23,14 @@ bool may_have_links(const std::optional<NodeView>& node) {
   return node && node->shared && node->kind == FileKind::plain;
 }
 
+int check_non_file(const OperationParts& parts, const NameResolver& names, const std::string& path,
+                   std::size_t more_bytes) {
+  const int refusal = names.check_new_name(path, more_bytes);
+  return refusal != 0 || parts.store == nullptr
+             ? refusal
+             : refusal_of_name(storage::check_side_name(*parts.store, path, std::nullopt));
+}
+
 }  // namespace
 
 struct NamespaceOps::Removal {
@@ -145,7 +153,7 @@ void NamespaceOps::mknod(Request request, InodeId parent, const std::string& nam
 void NamespaceOps::mkdir(Request request, InodeId parent, const std::string& name, mode_t mode) {
   const Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(std::move(request), creation, TreeChange::Entry::replicated, [&](const std::string& path) {
-    if (const int refusal = names_.check_new_name(path)) return refusal;
+    if (const int refusal = check_non_file(p_, names_, path, 0)) return refusal;
     return confined::make_directory(p_.tree.locate(path), mode & 07777);
   });
 }
@@ -154,7 +162,7 @@ void NamespaceOps::symlink(Request request, const std::string& target, InodeId p
                            const std::string& name) {
   const Creation creation{parent, name, 0777, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(std::move(request), creation, TreeChange::Entry::replicated, [&](const std::string& path) {
-    if (const int refusal = names_.check_new_name(path, target.size())) return refusal;
+    if (const int refusal = check_non_file(p_, names_, path, target.size())) return refusal;
     return confined::make_symlink(target, p_.tree.locate(path));
   });
 }
@@ -679,6 +687,7 @@ int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, st
 
 int NamespaceOps::check_new_names(const std::string& from, const std::string& to, FileKind kind) const {
   if (p_.store == nullptr) return 0;
+  if (const int refusal = refusal_of_name(storage::check_side_name(*p_.store, to, from))) return refusal;
   return refusal_of_name(storage::check_rename(*p_.store, from, to, kind == FileKind::database));
 }
 

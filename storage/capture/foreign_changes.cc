@@ -2,18 +2,8 @@
 #include "base/log.h"
 #include "storage/capture/capture_pipeline.h"
 #include "storage/ltx/checksum.h"
-#include "storage/sqlite/wal_format.h"
 
 namespace sluice::storage {
-namespace {
-
-/// A client that appends to an emptied WAL gives it its size back.
-bool has_hole_for_header(File& wal) {
-  std::array<std::byte, sqlite::kWalHeaderSize> header{};
-  return wal.read_at(0, header).has_value() && all_zero(header);
-}
-
-}  // namespace
 
 // An unknown page checksum proves nothing by itself, so the sum of all pages must be the position's too.
 Result<bool> CapturePipeline::has_logged_content() {
@@ -50,26 +40,29 @@ bool CapturePipeline::has_lost_wal() {
   const int err = confined::stat_regular(context_.store.locate(name() + "-wal"), st);
   if (err != 0 && err != ENOENT) return false;
   const auto bytes = static_cast<std::uint64_t>(err == 0 ? st.st_size : 0);
-  if (bytes < least_wal_bytes_ || (least_wal_bytes_ != 0 && has_hole_for_header(*files_.wal()))) return true;
+  if (bytes < least_wal_bytes_ || (least_wal_bytes_ != 0 && wal_.has_hole())) return true;
   least_wal_bytes_ = bytes;
   return false;
 }
 
 // Returns what another program has done, or "".
 std::string CapturePipeline::describe_foreign_change() {
-  if (database_->deleted() || rescans_.has(Rescan::replacing) || rescans_.has(Rescan::replaced) ||
-      rescans_.has(Rescan::unreadable)) {
-    least_wal_bytes_ = 0;
-    return "";  // a client is changing the files, and they need not match the log
-  }
-  if (files_.wal() != nullptr && has_lost_wal()) return "removed or cut " + files_.path("-wal");
+  const bool loses_its_file =
+      database_->deleted() || files_.database() == nullptr || rescans_.has(Rescan::replacing);
+  // A client is changing the files, and they need not match the log.
+  const bool is_changing =
+      loses_its_file || rescans_.has(Rescan::replaced) || rescans_.has(Rescan::unreadable);
+  if (is_changing) least_wal_bytes_ = 0;
+  if (loses_its_file) return "";
+  if (!is_changing && files_.wal() != nullptr && has_lost_wal())
+    return "removed or cut " + files_.path("-wal");
   switch (context_.store.guard().examine(name())) {
     case BackingGuard::Finding::untouched:
       return "";
     case BackingGuard::Finding::replaced:
       return "removed or replaced " + files_.path();
     case BackingGuard::Finding::written:
-      break;
+      if (is_changing) return "";
   }
   LOG_INFO("{}: the time of its backing file has changed; comparing it with the change log", name());
   if (!value_or(has_logged_content(), false, "the next start compares again"))
@@ -114,6 +107,7 @@ void CapturePipeline::stop_after_foreign_change() {
   {
     MutexLock lock(mutex_);
     files_.set_shm_state(ShmState::absent);
+    if (!failed()) ignore_error(wal_.capture_appended(), "the database stops either way");
   }
   if (capture_committed().has_value()) ignore_error(make_durable(), "a failed sync stops the database too");
   MutexLock lock(mutex_);

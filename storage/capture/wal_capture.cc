@@ -245,6 +245,18 @@ Result<void> WalCapture::capture_dead(Trigger trigger) {
   return commit_batch(trigger);
 }
 
+bool WalCapture::has_hole() const {
+  if (files_.wal() == nullptr || !cursor_.has_header() || !cursor_.has_frames()) return false;
+  const auto last = frames_.header(cursor_.position().frame);
+  return last.has_value() && last->has_value() && (*last)->pgno == 0;
+}
+
+Result<void> WalCapture::capture_appended() {
+  if (files_.wal() == nullptr || !cursor_.has_header() || pending_.frames() != nullptr) return {};
+  TRY(scan_chain(*files_.wal(), cursor_.header(), cursor_.position(), &frames_.new_batch()));
+  return frames_.batch().end.frame == cursor_.position().frame ? Result<void>() : commit_batch(Trigger::tail);
+}
+
 // A cheap test before a scan: the last captured frame must still exist, and another must follow it.
 Result<bool> WalCapture::chain_continues() {
   const WalPosition& position = cursor_.position();

@@ -81,6 +81,11 @@ class WalCapture {
   /// Enters ShmState::closing. Call after the removal of an -shm that was in use.
   void begin_closing();
   bool is_backfilled() const { return all_backfilled_ || !cursor_.has_frames(); }
+  /// True if another program has cut off captured frames, and a client has appended since.
+  bool has_hole() const;
+  /// Captures the commits after the cursor, even if the frames before it are gone. No client may be
+  /// connected.
+  Result<void> capture_appended();
   /// Makes a change set that reverts the captured frames that were lost with the WAL, if any.
   Result<void> wal_removed();
 

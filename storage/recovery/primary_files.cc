@@ -67,11 +67,12 @@ class PrimaryFiles {
     TRY_ASSIGN(const CommittedView::FilePtr content, committed_content(store_, path_));
     TRY_ASSIGN(const std::optional<RecordInfo> next, find_next_change_set(*content));
     TRY_ASSIGN(const bool must_roll_back, undoes_logged_part(next));
-    if (must_roll_back) return FileState::current;
+    if (must_roll_back && stop != LastStop::foreign_change) return FileState::current;
     TRY_ASSIGN(const std::uint64_t bytes, content->size());
     TRY_ASSIGN(const bool has_lost_frames, wal_has_lost_frames());
     const bool is_behind = next || bytes == 0 || has_lost_frames;
-    const bool was_interrupted = rolled_back_ != nullptr || stop == LastStop::power_failure;
+    const bool was_interrupted =
+        rolled_back_ != nullptr || stop == LastStop::power_failure || stop == LastStop::foreign_change;
     // Otherwise a program has written the files, and its changes are not this node's to undo.
     if (!is_behind && !was_interrupted) return FileState::unrelated;
 
@@ -179,7 +180,7 @@ class PrimaryFiles {
     TRY_ASSIGN(const std::uint64_t bytes, rolled_back_->size());
     if (bytes != std::uint64_t{last_.commit} * last_.page_size) return false;
     TRY_ASSIGN(const bool may_lack_pages, stop == LastStop::power_failure ? is_journal_unsynced() : false);
-    if (may_lack_pages) return has_logged_content(*rolled_back_);
+    if (may_lack_pages || stop == LastStop::foreign_change) return has_logged_content(*rolled_back_);
 
     bool differs = false;
     std::map<Pgno, Checksum> unverified;

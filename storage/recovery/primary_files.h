@@ -22,6 +22,7 @@ enum class LastStop {
   clean_without_wal,  ///< no client can have committed since, because it cannot create a WAL in a dead mount
   other,              ///< clients may have added commits to a WAL
   power_failure,      ///< any unsynced write may be undone as well
+  foreign_change,     ///< another program has changed the files, so a journal proves nothing about them (I23)
 };
 
 /// Reads the whole database, and repairs it from the log if it has an earlier logged content. After a power

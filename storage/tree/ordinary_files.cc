@@ -553,6 +553,21 @@ Result<void> check_name_is_free(const Store& store, const std::string& name) {
   return {};
 }
 
+Result<void> check_side_name(const Store& store, const std::string& path, std::optional<ByteView> head) {
+  const std::string base = side_file_base(path);
+  if (base.empty() || !has_database(store, base) || (head && may_be_side_file(path, *head))) return {};
+  return make_error(
+      Errc::exists,
+      fmt::format("{}: SQLite needs this name for the database {}; choose another one", path, base));
+}
+
+Result<void> check_side_name(const Store& store, const std::string& path, const std::string& from) {
+  // A database that takes this name is no longer beside it.
+  if (const std::string base = side_file_base(path); base.empty() || base == from) return {};
+  const std::optional<Head> head = read_head(store, from);
+  return check_side_name(store, path, head ? std::optional(ByteView(head->bytes)) : std::nullopt);
+}
+
 // The event "start" of docs/internals/files.md.
 Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) {
   Manifest& manifest = store.manifest();

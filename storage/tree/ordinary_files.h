@@ -37,6 +37,11 @@ bool fits_in_pages(
 /// Fails unless a replicated database can be put at `name` without replacing anything, or meeting the side
 /// files of another one.
 Result<void> check_name_is_free(const Store& store, const std::string& name);
+/// I24: Errc::exists if a database would take `path` for its side file, although SQLite cannot have written
+/// it. `head` is the start of a regular file, and nullopt for anything else.
+Result<void> check_side_name(const Store& store, const std::string& path, std::optional<ByteView> head);
+/// The same for the rename of `from` to `path`.
+Result<void> check_side_name(const Store& store, const std::string& path, const std::string& from);
 
 /// Enters the backing tree's ordinary files in the FileTable, and hashes those that differ from the manifest.
 /// Their entries become unconfirmed. Call it once, before the node uses the manifest or serves.

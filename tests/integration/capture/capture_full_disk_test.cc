@@ -194,7 +194,7 @@ TEST_F(NoSpace, FailedRescanIsRetried) {
   (void)txid("a.db");
   session.kill();
   fill_up();
-  std::filesystem::resize_file(backing("a.db-wal"), kept);
+  std::filesystem::resize_file(path("a.db-wal"), kept);
   EXPECT_TRUE(capture_->capture_now("a.db").has_error());
   disk_.heal();
   EXPECT_EQ(sql("a.db", "select * from t;"), "kept\n");

@@ -170,11 +170,52 @@ class ProgramsWithoutLocks(BackingCase):
     def test_emptied_wal(self):
         self.check_commits_survive(lambda path: os.truncate(path + "-wal", 0))
 
+    def test_shortened_wal(self):
+        self.check_commits_survive(lambda path: os.truncate(path + "-wal", 10000))
+
     def test_overwritten_file(self):
         self.check_commits_survive(lambda path: shutil.copyfile(self.database_file("other.db", 300, journal_mode="wal"), path))
 
     def test_replaced_file(self):
         self.check_commits_survive(lambda path: os.rename(self.database_file("other.db", 3, journal_mode="wal"), path))
+
+    def check_restart_spreads_no_damage(self, damage, is_repaired=True):
+        """A client goes on after `damage`, and the operator restarts the node. It has all commits, or serves none."""
+        primary = self.backed_up()
+        add_rows(primary.path("app.db"), 100, journal_mode="delete")
+        older = os.path.join(self.root, "older.db")
+        shutil.copyfile(primary.path("app.db"), older)
+        db = self.connection_process(primary.path("app.db"))
+        db.execute(*[INSERT] * 20)
+        self.sync(primary)
+        with as_root():
+            damage(backing(primary), older)
+        self.assertRaises(sqlite3.Error, db.execute, INSERT)
+        db.kill()
+        self.assertRaises(sqlite3.Error, count, primary.path("app.db"))
+        wait_until(lambda: "another program has" in primary.log_tail(), 30, primary.log_tail)
+        for _ in range(2):
+            primary.kill()
+            primary.start()
+            if is_repaired:
+                self.assert_backup_equals(primary, 120)
+            else:
+                self.assertRaises(sqlite3.Error, count, primary.path("app.db"))
+        self.sluice("restore", "--all", "-o", copy := self.output(), self.url())
+        with as_root():
+            self.assertEqual(count(os.path.join(copy, "app.db")), 120)
+
+    def test_older_file_beside_a_journal(self):
+        self.check_restart_spreads_no_damage(lambda path, older: os.rename(older, path))
+
+    def test_write_without_locks_beside_a_journal(self):
+        self.check_restart_spreads_no_damage(lambda path, _: run_outside(f"file:{path}?nolock=1", "DELETE FROM t WHERE rowid < 9"))
+
+    def test_emptied_file(self):
+        self.check_restart_spreads_no_damage(lambda path, _: os.truncate(path, 0))
+
+    def test_removed_file(self):
+        self.check_restart_spreads_no_damage(lambda path, _: os.unlink(path), is_repaired=False)
 
     def test_idle_database_is_not_served_without_its_commits(self):
         for number, damage in enumerate((lambda path: os.unlink(path + "-wal"), lambda path: os.truncate(path + "-wal", 0),

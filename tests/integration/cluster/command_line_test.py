@@ -147,11 +147,13 @@ class VerifyAndLog(ClusterCase):
         for node in (primary, replica):
             out, _ = self.sluice("db", "check", "--integrity", "--url", node.url)
             self.assertRegex(out, r"a\.db: ok, \d+ pages at TXID [0-9a-f]{16}, integrity_check: ok")
-        with as_root(), open(os.path.join(primary.data, "fs", "a.db"), "r+b") as file:
+        with as_root(), open(os.path.join(primary.data, "fs", "a.db"), "r+b", 0) as file:
+            before = os.stat(file.fileno())
             file.seek(4096 * 7 + 100)
             byte = file.read(1)
             file.seek(4096 * 7 + 100)
             file.write(bytes([byte[0] ^ 1]))
+            os.utime(file.fileno(), ns=(before.st_atime_ns, before.st_mtime_ns))  # a failing disk keeps the time
         out, _ = self.sluice("db", "check", "a.db", "--url", primary.url, code=1)
         self.assertIn("MISMATCH", out)
         self.assertIn("pages that differ: 1 8", out)

@@ -154,9 +154,9 @@ class Encrypted(FormatCase):
         for name, suffixes in (("a.db", ("", "-wal")), ("b.db", ("-wal", "")), ("c", ("", "-wal")), ("d", ("-wal", ""))):
             for suffix in suffixes:
                 shutil.copy(source + suffix, self.primary.path(name + suffix))
-        for name in ("a.db", "b.db", "d"):
+        for name in ("b.db", "d"):
             self.assert_encrypted_rows(name, 25)
-        for name in ("c", "c-wal"):
+        for name in ("a.db", "a.db-wal", "c", "c-wal"):
             self.assert_is_ordinary(name)
         self.assertEqual(cipher(self.primary.path("c"), COUNT), "25")
         self.assert_encrypted_rows("c", 25)

@@ -9,6 +9,7 @@ import subprocess
 
 from backup_case import BackupCase, add_rows
 from cases import as_root, settle
+from files_test import write
 
 LONGEST_PATH = 4095
 SIDE_SUFFIXES = (b"-wal", b"-shm", b"-journal", b"-mj0123459AB", b"-pos")
@@ -175,6 +176,18 @@ class Names(TreeCase):
             with open(primary.path(os.fsdecode(name)), "wb") as file:
                 file.write(content)
         self.assert_backup_has(primary, expected)
+
+    def test_names_of_a_database_are_refused_to_other_files(self):
+        primary = self.backed_up()
+        add_rows(primary.path("travel"), journal_mode="delete")
+        write(primary.path("upload"), b"precious")
+        for name in (primary.path("travel" + suffix) for suffix in ("-wal", "-shm", "-journal", "-mj0123459AB")):
+            self.assertRaises(PermissionError, os.rename, primary.path("upload"), name)
+            self.assertRaises(PermissionError, os.mkdir, name)
+            self.assertRaises(PermissionError, os.symlink, "upload", name)
+        for suffix in "-wal", "-shm", "-journal":
+            self.assertRaises(PermissionError, write, primary.path("travel" + suffix), b"precious")
+        self.assertIn("SQLite needs this name for the database travel", primary.log_tail())
 
     def test_longest_path_is_returned_and_a_longer_one_refused(self):
         primary = self.backed_up()
