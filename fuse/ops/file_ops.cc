@@ -393,6 +393,7 @@ void FileOps::write_now(Request request, const WriteRequest& write, ByteView dat
   if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
   const auto handle = write.offset == 0 && !write.is_mapped ? p_.handles.find(write.handle) : std::nullopt;
   if (handle && kinds_.before_first_page(*node, *handle, data)) node = p_.nodes.find(write.node);
+  if (!node) return request.error(ESTALE);
   // SQLite opens its side files for reading too.
   if (handle && handle->write_only && node->linked && is_observed(node->kind) && p_.store != nullptr)
     if (const int refusal = refusal_of_name(storage::check_side_name(*p_.store, node->names->path, data)))

@@ -247,8 +247,9 @@ Result<void> WalCapture::capture_dead(Trigger trigger) {
 
 bool WalCapture::has_hole() const {
   if (files_.wal() == nullptr || !cursor_.has_header() || !cursor_.has_frames()) return false;
-  const auto last = frames_.header(cursor_.position().frame);
-  return last.has_value() && last->has_value() && (*last)->pgno == 0;
+  const std::optional<sqlite::FrameHeader> last =
+      value_or(frames_.header(cursor_.position().frame), std::nullopt, "capture reports the error");
+  return last && last->pgno == 0;
 }
 
 Result<void> WalCapture::capture_appended() {
