@@ -98,6 +98,17 @@ int recorded(const std::string& path, void (Recorder::*record)(const char*),
   return rc;
 }
 
+/// The name under which `fd` was opened may be gone, while its file has another one.
+int recorded_attributes(int fd, const std::function<long()>& call) {
+  std::string path = full_path(fd, "");
+  path.pop_back();
+  if (!recorder().watches(path.c_str())) return static_cast<int>(call());
+  const std::lock_guard lock(recorder().lock());
+  const int rc = static_cast<int>(call());
+  if (rc == 0) recorder().changed_attributes_of(fd);
+  return rc;
+}
+
 void* recorded_mmap(void* address, std::size_t length, int protection, int flags, int fd, off_t offset) {
   if (fd >= 0 && (flags & MAP_SHARED) != 0 && (protection & PROT_WRITE) != 0) {
     const std::lock_guard lock(recorder().lock());
@@ -251,10 +262,7 @@ int fchmodat(int directory, const char* name, mode_t mode, int flags) noexcept {
                       [&] { return ::syscall(SYS_fchmodat, directory, name, mode); });
 }
 int fchmod(int fd, mode_t mode) noexcept {
-  std::string path = pl::full_path(fd, "");
-  path.pop_back();
-  return pl::recorded(path, &pl::Recorder::changed_attributes,
-                      [&] { return ::syscall(SYS_fchmod, fd, mode); });
+  return pl::recorded_attributes(fd, [&] { return ::syscall(SYS_fchmod, fd, mode); });
 }
 int utimensat(int directory, const char* name, const timespec times[2], int flags) noexcept {
   return pl::recorded(pl::full_path(directory, name), &pl::Recorder::changed_attributes,
@@ -262,10 +270,7 @@ int utimensat(int directory, const char* name, const timespec times[2], int flag
 }
 
 int fsetxattr(int fd, const char* name, const void* value, size_t size, int flags) noexcept {
-  std::string path = pl::full_path(fd, "");
-  path.pop_back();
-  return pl::recorded(path, &pl::Recorder::changed_attributes,
-                      [&] { return ::syscall(SYS_fsetxattr, fd, name, value, size, flags); });
+  return pl::recorded_attributes(fd, [&] { return ::syscall(SYS_fsetxattr, fd, name, value, size, flags); });
 }
 
 int syncfs(int) noexcept {

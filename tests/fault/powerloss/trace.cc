@@ -287,6 +287,13 @@ void Recorder::changed_attributes(const char* path) {
   if (done_) done_();
 }
 
+void Recorder::changed_attributes_of(int fd) {
+  struct stat st{};
+  if (!records_attributes_ || ::fstat(fd, &st) != 0) return;
+  add_attributes("/proc/self/fd/" + std::to_string(fd), st);
+  if (done_) done_();
+}
+
 void Recorder::synced_everything() {
   if (!on_) return;
   scan_mappings();

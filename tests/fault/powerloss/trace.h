@@ -99,6 +99,7 @@ class Recorder {
   void linked(const char* path);
   void made_symlink(const char* path);
   void changed_attributes(const char* path);
+  void changed_attributes_of(int fd);
   void synced_everything();
   void mapped(int fd);
 
