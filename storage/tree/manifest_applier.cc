@@ -746,13 +746,15 @@ bool ManifestApplier::holds_database(const std::string& path) const {
     const auto database = store_.find(path);
     // No stream will ever remove the file of a first transaction that was not logged.
     if (database == nullptr || database->pos().txid == Txid(0)) return false;
+    // The inode decides, because the listed file can take the name before the deletion is logged.
+    const FileTable::View own = store_.files().find(path);
+    if (own.version.id != 0 && own.version.id == store_.manifest().find(path).file.id &&
+        own.file->inode() == st.st_ino)
+      return false;
     if (!database->deleted()) return true;
-    // A deletion is logged before the files are removed. An ordinary file can look like them.
-    const FileVersion own = store_.files().find(path).version;
-    const bool is_listed_file = own.id != 0 && own.id == store_.manifest().find(path).file.id;
-    return own.size == 0 && !is_listed_file &&
-           (confined::stat(store_.locate(path + "-wal"), st) == 0 ||
-            placement_.needs_no_wal(store_.backing_path(path)));
+    // A deletion can also be logged before the files are removed. An ordinary file can look like them.
+    return own.version.size == 0 && (confined::stat(store_.locate(path + "-wal"), st) == 0 ||
+                                     placement_.needs_no_wal(store_.backing_path(path)));
   }
   if (!S_ISDIR(st.st_mode)) return false;
   const auto children = store_.fs().list(store_.backing_path(path));

@@ -300,6 +300,26 @@ TEST_F(ApplyTree, EmptyFileGoesWithADatabaseThatNeverArrived) {
   EXPECT_FALSE(exists(replica.path("x")));
 }
 
+TEST_F(ApplyTree, FileFollowsItsVersionsBeforeTheDeletionOfItsNamesDatabaseIsLogged) {
+  Source source(dir.path() + "/source", 4096, "WAL");
+  create_accounts(source.sql(), 10);
+  PlainDirAccess access(primary.store().fs_dir());
+  const auto replace_on_primary = [&](const char* text) {
+    std::ofstream(primary.path("new")) << text;
+    const auto rename = [&] { return ::rename(primary.path("new").c_str(), primary.path("a").c_str()); };
+    ASSERT_EQ(primary.store().files().rename("new", "a", rename), 0);
+    recorder.record_subtree("");
+    recorder.publish_all(access);
+    send_manifest();
+  };
+  ASSERT_TRUE(replica.apply("a", source.next()).has_value());
+  replace_on_primary("first");
+  ASSERT_TRUE((Placement{replica.store(), nullptr}.remove("a").has_value()));
+  ASSERT_EQ(fs::file_size(replica.path("a")), 5u);
+  replace_on_primary("the second");
+  EXPECT_EQ(fs::file_size(replica.path("a")), 10u);
+}
+
 TEST_F(ApplyTree, CrashBeforeTheManifestIsSavedLeavesNothingBehind) {
   make_directory("kept");
   ASSERT_TRUE(replica.store().manifest_file().sync().has_value());
