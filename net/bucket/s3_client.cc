@@ -44,6 +44,14 @@ bool fits_into_xml(const std::string& key) {
   return key.find("\xef\xbf\xbe") == std::string::npos && key.find("\xef\xbf\xbf") == std::string::npos;
 }
 
+/// A store writes the characters that XML lacks as they are, as references, or as U+FFFD.
+bool may_have_lost_characters(const std::string& listing) {
+  constexpr std::array kSigns{"\xef\xbf\xbd", "&#xfff", "&#xFFF", "&#6553"};
+  return !fits_into_xml(listing) || std::ranges::any_of(kSigns, [&](const char* sign) {
+    return listing.find(sign) != std::string::npos;
+  });
+}
+
 /// S3 writes a space as '+'.
 Result<std::string> listed_key(std::string text, bool is_encoded) {
   if (!is_encoded) return text;
@@ -137,12 +145,15 @@ class S3Client final : public BucketClient {
   }
 
   Result<Listing> list(const ListQuery& query, Send send) const override {
-    BucketRequest request{
-        "GET", "", {{"list-type", "2"}, {"prefix", query.prefix}, {"encoding-type", "url"}}};
+    BucketRequest request{"GET", "", {{"list-type", "2"}, {"prefix", query.prefix}}};
     if (!query.after.empty()) request.query["start-after"] = query.after;
     if (query.is_delimited) request.query["delimiter"] = "/";
     if (!query.page.empty()) request.query["continuation-token"] = query.page;
-    TRY_ASSIGN(const auto response, send(std::move(request)));
+    TRY_ASSIGN(auto response, send(request));
+    if (may_have_lost_characters(response.body)) {  // only then, because some stores encode keys wrongly
+      request.query["encoding-type"] = "url";
+      TRY_ASSIGN(response, send(std::move(request)));
+    }
     const XmlElement page = XmlElement::parse(response.body);
     if (page.name != "ListBucketResult") return foreign_listing("an S3 store");
     const bool is_encoded = page.find("EncodingType") == "url";  // some stores ignore the parameter
