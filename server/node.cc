@@ -330,6 +330,9 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     descriptors_->drop(kFailedProgramName);
   }
   store_->guard().start(descriptors_);
+  // Recovery writes the files, and may replace them, so an outside SQLite must be found before it.
+  for (const auto& database : store_->list())
+    if (!is_hot_restart_ && !database->deleted()) TRY(store_->guard().probe(database->name()));
   if (store_->manifest().empty()) TRY(storage::check_adopted_tree(store_->fs_dir(), store_->options()));
   if (!is_hot_restart_) TRY(storage::delete_replaced_databases(*store_));
   TRY_ASSIGN(const std::vector<std::string> undecided_files, storage::adopt_files(*store_, is_hot_restart_));

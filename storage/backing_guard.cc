@@ -97,6 +97,13 @@ Result<void> BackingGuard::hold(const std::string& name) {
   return {};
 }
 
+Result<void> BackingGuard::probe(const std::string& name) const {
+  const std::string path = tree_ + "/" + name;
+  UniqueFd file;
+  if (confined::open_regular(fs_.locate(path), O_RDWR, 0, file) != 0) return {};  // recovery deals with that
+  return lock_guard_byte(file.get(), path);
+}
+
 void BackingGuard::release(const std::string& name) {
   std::optional<Held> former;
   MutexLock lock(mutex_);

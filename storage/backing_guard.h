@@ -43,6 +43,8 @@ class BackingGuard {
   /// Locks the file that has this name now, instead of its former one. Does nothing without such a file.
   /// Errc::in_use while an outside SQLite has locked it.
   Result<void> hold(const std::string& name) EXCLUDES(mutex_);
+  /// Fails as hold() would if another program has locked the file, but keeps no lock.
+  Result<void> probe(const std::string& name) const;
   /// Call when no database has this name any more. A removed file keeps its space until then.
   void release(const std::string& name) EXCLUDES(mutex_);
 

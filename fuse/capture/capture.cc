@@ -586,6 +586,7 @@ bool CaptureImpl::can_run_inline(const Op& op) {
   if (op.kind == OpKind::open || op.kind == OpKind::create) {
     if (op.own) return true;  // a pool thread may be waiting for it
     const DatabasePtr known = find(op.database);
+    if (known != nullptr && op.file == FileKind::wal && known->pipeline().may_have_lost_wal()) return false;
     return known == nullptr ||
            !(known->reads_mount() || (may_begin_copy(op) && known->leftover_wal().affects_copy()));
   }

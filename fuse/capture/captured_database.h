@@ -56,6 +56,7 @@ class CapturedDatabase {
   void changed_externally();
   /// Call on a pool thread before a rename of the file, which leaves the journal behind. Durably restores the
   /// pages that a dead writer has changed, and keeps its journal. Does nothing while the database is open.
+  /// Returns true if it has written pages.
   Result<bool> roll_back_hot_journal();
   /// Captures the changes that no file operation commits: writes without a journal, copied files, and the
   /// journal of a client that has gone. Takes no file lock and changes no file (I10). Returns false if the

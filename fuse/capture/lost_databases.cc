@@ -8,7 +8,7 @@
 namespace sluice::fuse {
 namespace {
 
-/// Errc::unavailable if the files do not continue the log.
+/// Errc::unavailable if the files do not continue the log. The marker of a foreign change overrules `stop`.
 Result<void> require_logged_content(storage::Store& store, storage::Database& database,
                                     storage::LastStop stop) {
   TRY_ASSIGN(const bool was_changed,
@@ -26,7 +26,7 @@ Result<void> require_logged_content(storage::Store& store, storage::Database& da
 Result<void> check_files(storage::Store& store, storage::Database& database, const CleanStop& last_run) {
   const std::string& name = database.name();
   TRY_ASSIGN(const bool was_changed, store.markers().exists(storage::Marker::foreign_change, name));
-  if (was_changed) return require_logged_content(store, database, storage::LastStop::foreign_change);
+  if (was_changed) return require_logged_content(store, database, storage::LastStop::other);
   if (last_run.was_removed_offline(store, name))
     return make_error(Errc::unavailable, "its file disappeared while the node was stopped");
   TRY_ASSIGN(const bool exists, file_exists(store.fs(), store.backing_path(name)));

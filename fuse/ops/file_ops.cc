@@ -68,23 +68,40 @@ ByteSpan read_buffer(std::size_t size) {
 
 constexpr int kTouch = FUSE_SET_ATTR_MTIME | FUSE_SET_ATTR_MTIME_NOW;  ///< what ChangeNotifier sets
 
-// I23. It goes by the name, because a database that has been emptied or removed looks like an ordinary file.
-bool is_changed_behind_mount(const OperationParts& parts, const Request& request, const std::string& path) {
-  if (parts.store == nullptr || parts.own_threads.contains(request.thread_id())) return false;
-  const auto is_changed = [&parts](const std::string& name) {
-    return !name.empty() && parts.store->guard().is_suspect(name) &&
-           ObserverSwitch::Use(parts.observers)->side_files().has_foreign_change(name);
-  };
-  return is_changed(path) || is_changed(storage::side_file_base(path));
-}
-
 }  // namespace
 
 bool may_be_sqlite_open(int flags) {
   return (flags & (O_ACCMODE | O_EXCL | O_TRUNC | O_APPEND)) == O_RDWR;
 }
 
+// I23. It goes by the name, because a database that has been emptied or removed looks like an ordinary file.
+std::string FileOps::suspect_database(const Request& request, const std::string& path) const {
+  if (p_.store == nullptr) return "";
+  for (const std::string& name : {path, storage::side_file_base(path)})
+    if (!name.empty() && p_.store->guard().is_suspect(name))
+      return p_.own_threads.contains(request.thread_id()) ? "" : name;
+  return "";
+}
+
+// The comparison takes the commit lock, whose holder may be waiting for a FUSE worker.
+void FileOps::after_comparison(Request request, const std::string& database,
+                               std::function<void(Request)> then) {
+  dispatcher_.post(
+      [this, database, then = std::move(then), parked = std::make_shared<Request>(std::move(request))] {
+        if (ObserverSwitch::Use(p_.observers)->side_files().has_foreign_change(database))
+          return parked->error(EIO);
+        then(std::move(*parked));
+      });
+}
+
 void FileOps::create(Request request, InodeId parent, const std::string& name, mode_t mode, int flags) {
+  const std::string suspect = suspect_database(request, p_.nodes.child_path(parent, name).value_or(""));
+  if (suspect.empty()) return create_now(std::move(request), parent, name, mode, flags);
+  after_comparison(std::move(request), suspect,
+                   [=, this](Request r) { create_now(std::move(r), parent, name, mode, flags); });
+}
+
+void FileOps::create_now(Request request, InodeId parent, const std::string& name, mode_t mode, int flags) {
   Creation creation{parent,
                     name,
                     mode,
@@ -117,7 +134,6 @@ void FileOps::create(Request request, InodeId parent, const std::string& name, m
       creation.gid = database.st_gid;
     }
   }
-  if (is_changed_behind_mount(p_, request, path)) return request.error(EIO);
   op.path = path;
   op.database = database_of(op.file, path);
   if (op.file == FileKind::super_journal) op.write_only = false;  // SQLite creates it with O_EXCL
@@ -195,6 +211,14 @@ int FileOps::check_ordinary_open(const NodeView& node, int flags, bool is_retry)
 }
 
 void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const std::string& fetched) {
+  const auto node = p_.nodes.find(id);
+  const std::string suspect = node && node->linked ? suspect_database(request, node->names->path) : "";
+  if (suspect.empty()) return open_now(std::move(request), id, flags, is_retry, fetched);
+  after_comparison(std::move(request), suspect,
+                   [=, this](Request r) { open_now(std::move(r), id, flags, is_retry, fetched); });
+}
+
+void FileOps::open_now(Request request, InodeId id, int flags, bool is_retry, const std::string& fetched) {
   if (replay_.answer_open_again(request, (flags & O_ACCMODE) != O_RDONLY)) return;
   const auto node = names_.find_reclassified(id);
   if (!node || node->stale) return retries_.refuse(request);
@@ -202,7 +226,6 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const 
     open_virtual(request, id, flags);
     return;
   }
-  if (node->linked && is_changed_behind_mount(p_, request, node->names->path)) return request.error(EIO);
   Op op = open_op(OpKind::open, request, flags);
   if (open_nodes_.is_ordinary(node->kind, node->names->path) && (op.write_access || node->opens != 0)) {
     if (const int err = check_ordinary_open(*node, flags, is_retry))
@@ -355,15 +378,14 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
   if (node->shown_counter != 0 && (pending == nullptr || !pending->has_written(0, 1)))
     sqlite::show_change_counter(node->file->fd.get(), node->shown_counter, offset, buffer.first(done));
   if (fence_.is_stale(id) && !fence_.is_intact(*node)) return request.error(ESTALE);
+  if (err != 0) return request.error(err);
   // I23. After the read, because the change can come at any moment.
   if (node->kind == FileKind::database && p_.store != nullptr &&
-      p_.store->guard().is_written(node->file->fd.get()) &&
-      ObserverSwitch::Use(p_.observers)->side_files().has_foreign_change(node->names->path))
-    return request.error(EIO);
-  if (err != 0)
-    request.error(err);
-  else
-    request.data(buffer.first(done));
+      p_.store->guard().is_written(node->file->fd.get()) && !p_.own_threads.contains(request.thread_id()))
+    return after_comparison(
+        std::move(request), node->names->path,
+        [bytes = Bytes(buffer.data(), buffer.data() + done)](Request r) { r.data(bytes); });
+  request.data(buffer.first(done));
 }
 
 // A write may wait for one of two things: the close of a database that it would overwrite, or the quorum's

@@ -65,6 +65,12 @@ class FileOps : OpsBase {
   bool holds_back_writers() const { return writers_wait_.load(); }
 
  private:
+  /// The database that `path` belongs to, if another program may have changed its backing file; otherwise "".
+  std::string suspect_database(const Request& request, const std::string& path) const;
+  /// Continues with `then` on a pool, unless that program has changed the content of `database`.
+  void after_comparison(Request request, const std::string& database, std::function<void(Request)> then);
+  void create_now(Request request, InodeId parent, const std::string& name, mode_t mode, int flags);
+  void open_now(Request request, InodeId id, int flags, bool is_retry, const std::string& fetched);
   void getattr_replaced(Request request, InodeId id);
   bool allows_read(const NodeView& node, HandleId handle, std::size_t size, std::uint64_t offset);
   Op open_op(OpKind kind, const Request& request, int flags) const;

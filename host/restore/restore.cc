@@ -131,8 +131,10 @@ class RestoreRun final : Downloads {
   Result<Source> identify_path() {
     TRY_ASSIGN(const bool has_objects, backup::is_archive(*root_.store, root_.path));
     const bool is_database = has_objects || root_.inventory.contains(root_.path);
-    TRY_ASSIGN(const bool is_current, is_database&& a_.txid.empty() ? was_database() : is_database);
-    if (is_current) return Source::database;
+    if (is_database) {
+      TRY_ASSIGN(const bool is_current, a_.txid.empty() ? was_database() : true);
+      if (is_current) return Source::database;
+    }
     const Result<void> read = read_files();
     if (read.has_error() && read.error().code != Errc::position) return read.error();
     if (const auto entry = tree_.entries.find(root_.path); entry != tree_.entries.end())

@@ -104,10 +104,10 @@ function lagChart(nodes, intervalMs) {
   return element("div", "", chart, legend);
 }
 
-// The user may paste the command into a shell, so it gets only names that need no quotes.
 // As "24 Dec 2026, 14:00:00 GMT+01:00", which `sluice undo` reads in any zone.
 const localTime = ms => new Date(ms).toLocaleString("en-GB", {day: "numeric", month: "short", year: "numeric", hour: "2-digit",
                                                               minute: "2-digit", second: "2-digit", timeZoneName: "longOffset"});
+// The user may paste the command into a shell, so it gets only names that need no quotes.
 const isPlainName = name => /^\w[\w.-]*$/.test(name);
 let choice = null;  // {time_ms}, and the name if it is a named point
 

@@ -113,7 +113,8 @@ Result<void> run_step(storage::Store& store, storage::RecoveryStep step, storage
         TRY(storage::withhold_missing_databases(store));
         TRY(store.markers().remove_all(storage::Marker::client_journal));  // a primary plays journals back
       } else {
-        TRY(store.markers().remove_all(storage::Marker::foreign_change));  // a snapshot replaces those files
+        // Such a database is repaired by now, or counts as refused or unclean, and so gets a snapshot.
+        TRY(store.markers().remove_all(storage::Marker::foreign_change));
       }
       return store.set_last_role(role);
   }
