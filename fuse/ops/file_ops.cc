@@ -318,9 +318,9 @@ void FileOps::flush(Request request, InodeId id, HandleId handle, const FilePubl
   const auto file = p_.handles.find(handle);
   const auto before = file && file->write_access ? p_.nodes.find(id) : std::nullopt;
   if (!before || (before->kind != FileKind::plain && !file->write_only)) return then(std::move(request));
-  // Writes to a WAL can bypass the check in write_now().
+  // Writes to a WAL and its index can bypass the check in write_now().
   if (const std::string& path = before->names->path;
-      before->kind == FileKind::wal && before->linked && p_.store != nullptr)
+      is_side_file(before->kind) && before->linked && p_.store != nullptr)
     if (const int refusal = refusal_of_name(storage::check_side_name(*p_.store, path, path)))
       return request.error(refusal);
   kinds_.before_flush(std::move(request), id, handle, [this, id, then](Request classified) {

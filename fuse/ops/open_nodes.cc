@@ -257,7 +257,7 @@ OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, Fi
   reply.handle = handle.value();
   // FLUSH releases a client's locks, and publishes an ordinary file or a copy. A killed node could not exit
   // if it had to answer its own FLUSH. That includes the files that it opens with a client's rights.
-  const auto file = kind == FileKind::database ? p_.handles.find(handle) : std::nullopt;
+  const auto file = kind == FileKind::database || is_side_file(kind) ? p_.handles.find(handle) : std::nullopt;
   const bool may_publish =
       (kind == FileKind::plain || (file && file->write_only)) && writes && p_.store != nullptr;
   if (!(p_.serves_locks || may_publish) || OwnThreads::is_in_this_process(opener))

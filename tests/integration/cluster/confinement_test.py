@@ -81,8 +81,9 @@ class Confinement(ClusterCase):
         for number, make in enumerate(self.makers):
             for suffix in ("-wal", "-shm", "-journal"):
                 names.append(f"{number}{suffix}.db")
-                write(primary.path(names[-1]))
-                make(primary.path(names[-1] + suffix))
+                make(primary.path(names[-1] + suffix))  # first, because the mount refuses it beside a database
+                write(primary.path("new.db"))
+                os.rename(primary.path("new.db"), primary.path(names[-1]))
         return names
 
     def check_replication(self, primary, replica, names):

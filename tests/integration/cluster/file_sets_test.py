@@ -339,7 +339,7 @@ class Copies(FileSetCase):
         self.expect("a.db", 0)
         own, journal = self.replica.path("own"), self.replica.path("a.db-journal")
         os.mkfifo(own)  # a replica cannot create an ordinary file
-        self.assertRaisesRegex(OSError, "Read-only", os.rename, own, journal)
+        self.assertRaises(PermissionError, os.rename, own, journal)
         self.assertRaises(PermissionError, open, journal, "wb")
 
 

@@ -749,7 +749,7 @@ class Names(ForwardingCase):
         for name in foreign:
             with open(primary.path(name), "wb") as file:
                 os.fchmod(file.fileno(), 0o644)
-                file.write(b"\0kept")
+                file.write(b"\0\0\0\0kept")
         with as_user(OTHER_USER):
             for name in ("a.db", "b.db", "c.db"):
                 self.assertRaises(PermissionError, os.rename, replica.path("own.db"), replica.path(name))
@@ -757,7 +757,7 @@ class Names(ForwardingCase):
             os.unlink(replica.path("own.db"))
         for name in foreign:
             with open(primary.path(name), "rb") as file:
-                self.assertEqual(file.read(), b"\0kept", name)
+                self.assertEqual(file.read(), b"\0\0\0\0kept", name)
 
     def test_rename_straight_after_the_first_commit_is_forwarded(self):
         primary, replica, _ = self.trio(None)
