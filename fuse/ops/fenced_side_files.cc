@@ -10,14 +10,9 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "storage/store.h"
+#include "storage/tree/fence_mark.h"
 
 namespace sluice::fuse {
-namespace {
-
-/// Its value is the result of identify(), followed by the inode of the renamed database or by 0.
-constexpr const char* kMarkAttribute = "user.sluice.fenced";
-
-}  // namespace
 
 // Names the content and the directory entry, but not the directory's path.
 std::string FencedSideFiles::identify(const std::string& path, const struct stat& st) const {
@@ -39,7 +34,8 @@ void FencedSideFiles::mark(const std::string& path, ino_t renamed) {
   const std::array times{timespec{0, UTIME_OMIT}, timespec{st.st_mtim.tv_sec + 1, st.st_mtim.tv_nsec}};
   if (err == 0 && ::futimens(file.get(), times.data()) == 0) st.st_mtim = times[1];
   const std::string value = identify(path, st) + std::to_string(renamed);
-  if (err == 0 && ::fsetxattr(file.get(), kMarkAttribute, value.data(), value.size(), 0) != 0) err = errno;
+  if (err == 0 && ::fsetxattr(file.get(), storage::kFenceMarkAttribute, value.data(), value.size(), 0) != 0)
+    err = errno;
   if (err == 0) return;
   LOG_WARN("{}; remove that file before a new database takes the name after a restart",
            errno_error("mark " + path + " as left by its database", err).to_string());
@@ -55,7 +51,7 @@ std::string FencedSideFiles::read_mark(const std::string& path, int file) {
     if (const auto entry = unsaved_.find(path); entry != unsaved_.end()) return entry->second;
   }
   std::array<char, 512> value{};
-  const ssize_t size = ::fgetxattr(file, kMarkAttribute, value.data(), value.size());
+  const ssize_t size = ::fgetxattr(file, storage::kFenceMarkAttribute, value.data(), value.size());
   return size > 0 ? std::string(value.data(), static_cast<std::size_t>(size)) : std::string();
 }
 
@@ -87,7 +83,7 @@ void FencedSideFiles::remove(const std::string& database, ino_t arrived,
       set_aside(path, st.st_size == 0);
     }
     // The mark goes last, so that a request that is repeated after a crash still finds it.
-    (void)::fremovexattr(file.get(), kMarkAttribute);
+    (void)::fremovexattr(file.get(), storage::kFenceMarkAttribute);
     MutexLock lock(mutex_);
     unsaved_.erase(path);
   }

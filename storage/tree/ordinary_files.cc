@@ -1,5 +1,7 @@
 #include "storage/tree/ordinary_files.h"
 
+#include <sys/xattr.h>
+
 #include <map>
 #include <set>
 #include <unordered_map>
@@ -16,6 +18,7 @@
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/content/overwrite_marks.h"
 #include "storage/tree/decisions.h"
+#include "storage/tree/fence_mark.h"
 #include "storage/tree/file_placement.h"
 #include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/manifest_file.h"
@@ -78,6 +81,12 @@ bool may_be_side_file(const std::string& path, ByteView head) {
   if (is_index) return sqlite::has_wal_index_version(head);
   if (path.ends_with("-wal")) return magic == sqlite::kWalMagicLittle || magic == sqlite::kWalMagicBig;
   return path.ends_with("-journal") ? sqlite::has_journal_magic(head) : as_text(head).starts_with('/');
+}
+
+bool has_fence_mark(const Store& store, const std::string& path) {
+  UniqueFd file;
+  return confined::open_regular(store.locate(path), O_RDONLY, 0, file) == 0 &&
+         ::fgetxattr(file.get(), kFenceMarkAttribute, nullptr, 0) >= 0;
 }
 
 /// True if `path` has been replicating as an ordinary file. It does so until a change log takes over.
@@ -513,7 +522,8 @@ bool is_ordinary_name(const Store& store, const std::string& path) {
   // Without a logged database, it can only belong to a first transaction or to a database that has gone.
   const auto head = read_head(store, path);
   if (head && !may_be_side_file(path, head->bytes)) return true;
-  return !may_have_side_files(store, base) && !(head && store.find(base) != nullptr);
+  return !may_have_side_files(store, base) &&
+         !(head && (store.find(base) != nullptr || has_fence_mark(store, path)));
 }
 
 bool is_ordinary_file(const Store& store, const std::string& path) {
