@@ -33,7 +33,7 @@ function(sluice_library name)
   else()
     target_precompile_headers(${name} REUSE_FROM sluice_common_headers)
   endif()
-  # With a precompiled header, g++ 12 reports impossible overflows inside std::string.
+  # With a precompiled header, g++ reports impossible overflows inside std::string.
   target_compile_options(${name} PRIVATE $<$<CXX_COMPILER_ID:GNU>:-Wno-array-bounds -Wno-stringop-overflow -Wno-stringop-overread>)
   foreach(source ${sources})
     if(NOT source IN_LIST ARG_SEPARATE)

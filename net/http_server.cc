@@ -1,6 +1,4 @@
-// The only translation unit with Beast's server side. Note for changes: g++ 12.2 miscompiles braced
-// temporaries, capturing lambdas and defaulted `= {}` arguments inside a co_await full-expression; name them
-// on the line above.
+// The only translation unit with Beast's server side.
 #include "net/http_server.h"
 
 #include <fcntl.h>

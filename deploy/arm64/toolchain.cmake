@@ -1,8 +1,8 @@
 # Cross-compiles for arm64 against the libraries that deploy/arm64/make_sysroot has unpacked.
 set(CMAKE_SYSTEM_NAME Linux)
 set(CMAKE_SYSTEM_PROCESSOR aarch64)
-set(CMAKE_C_COMPILER aarch64-linux-gnu-gcc)
-set(CMAKE_CXX_COMPILER aarch64-linux-gnu-g++)
+set(CMAKE_C_COMPILER aarch64-linux-gnu-gcc-16)
+set(CMAKE_CXX_COMPILER aarch64-linux-gnu-g++-16)
 # -Wpsabi notes differences from g++ 10 and earlier.
 set(CMAKE_CXX_FLAGS_INIT -Wno-psabi)
 set(CMAKE_SYSROOT /opt/sluice-arm64)

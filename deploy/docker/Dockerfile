@@ -2,7 +2,8 @@
 # See docs/guides/mount.md.
 FROM debian:12 AS build
 WORKDIR /src
-COPY deploy/setup deploy/setup
+COPY --from=docker.io/mambaorg/micromamba:2 /bin/micromamba /usr/local/bin/
+COPY deploy/setup deploy/toolchain deploy/
 RUN sh deploy/setup --csi --no-build
 COPY . .
 RUN sh deploy/setup --csi --no-packages && cpack --preset release

@@ -21,12 +21,14 @@ Bytes with_file_checksum(ByteView image) {
   crc.update(image.first(ltx::kHeaderSize));
   // decode() reports every page before it reports the checksum.
   (void)ltx::decode(ltx::memory_source(image), image.size(), [&](Pgno, ByteView page) -> Result<void> {
+    if (at + ltx::kPageHeaderSize + 4 > image.size()) return {};
     const auto packed = load_be<std::uint32_t>(image.data() + at + ltx::kPageHeaderSize);
     crc.update(image.subspan(at, ltx::kPageHeaderSize + 4));
     crc.update(page);
     at += ltx::kPageHeaderSize + 4 + packed;
     return {};
   });
+  if (at + 8 > image.size()) return fixed;  // its pages have no length in front
   crc.update(image.subspan(at, image.size() - 8 - at));
   store_be<std::uint64_t>(fixed.data() + fixed.size() - 8, kEmptyChecksum.value() | crc.value());
   return fixed;

@@ -10,7 +10,7 @@ from pathlib import Path
 LINT = Path(__file__).resolve().parent
 TOP = LINT.parents[1]
 PROJECT = """
-cmake_minimum_required(VERSION 3.25)
+cmake_minimum_required(VERSION 4.4)
 project(small CXX)
 set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
 add_library(small ${CMAKE_SOURCE_DIR}/base/old.cc ${CMAKE_SOURCE_DIR}/tests/old_test.cc)
