@@ -1,7 +1,7 @@
 # Functions that register tests with CTest. Every test runs through tests/support/isolate.
 # A FULL test gets the label ${SLUICE_PART}, which names its part of tests/run --full. The gate runs the tests without a label.
 include(GoogleTest)
-find_program(SLUICE_PYTHON python3 HINTS /usr/bin REQUIRED)  # prefer the one that deploy/setup installs
+set(SLUICE_PYTHON /opt/sluice-tests/python/bin/python3)  # see tests/support/install_python
 set(SLUICE_LAUNCHER "${CMAKE_SOURCE_DIR}/tests/support/isolate")
 if(SLUICE_SANITIZE)
   list(APPEND SLUICE_LAUNCHER "${CMAKE_SOURCE_DIR}/tests/support/check_sanitizers")
@@ -17,8 +17,7 @@ function(sluice_test name)
   add_executable(${name} ${ARG_SOURCES})
   target_link_libraries(${name} PRIVATE ${ARG_LIBS} sluice_test_support GTest::gtest GTest::gmock GTest::gtest_main)
   target_precompile_headers(${name} REUSE_FROM sluice_test_headers)
-  # CMake 3.25 has no other way to put a launcher in front of discovered tests.
-  set_target_properties(${name} PROPERTIES CROSSCOMPILING_EMULATOR "${SLUICE_LAUNCHER}")
+  set_target_properties(${name} PROPERTIES TEST_LAUNCHER "${SLUICE_LAUNCHER}")
   if(SLUICE_SANITIZE OR CMAKE_CROSSCOMPILING)
     set(ARG_TIMEOUT 600)
   elseif(NOT ARG_TIMEOUT)

@@ -156,6 +156,6 @@ class ClusterCases(MachineCase):
                 # Unlike chroot, pivot_root lets a case create namespaces.
                 status, output = self.machine.attempt(
                     f"unshare --mount --pid --fork sh -ec 'cd /host; pivot_root . mnt; mount -t proc proc /proc; cd /tmp\n"
-                    f"{variables} timeout -k 10 600 {TOP}/tests/support/isolate /usr/bin/python3 -m unittest {case}; exit'", seconds=700)
+                    f"{variables} timeout -k 10 600 {TOP}/tests/support/isolate python3 -m unittest {case}; exit'", seconds=700)
                 print(f"{time.monotonic() - began:4.0f} s  {case}: {output[-8000:] if status else 'passed'}", flush=True)
                 self.assertEqual(status, 0)

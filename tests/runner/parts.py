@@ -57,7 +57,7 @@ PARTS = (
     Part("gate", ("",), (INSTALL_AND_BUILD,), "build/release", "gate"),
     Part("slow", NODE_TESTS, (INSTALL_AND_BUILD,), "build/release", "slow"),
     Part("faults", (CODE, *SHARED, "tests/fault/", "tests/unit/apply/"), (INSTALL_AND_BUILD,), "build/release", "faults"),
-    Part("seeds", (CODE, *SHARED, "tests/fault/", "tests/unit/", "tests/fixed_seeds"), (INSTALL_AND_BUILD, "/usr/bin/python3 -B tests/runner/seeds.py")),
+    Part("seeds", (CODE, *SHARED, "tests/fault/", "tests/unit/", "tests/fixed_seeds"), (INSTALL_AND_BUILD, "python3 -B tests/runner/seeds.py")),
     Part("compat", (CODE, *SHARED, "tests/compat/", "tests/bench/", "tests/integration/cluster/", "deploy/examples/", "deploy/monitoring/",
                     "docs/guides/monitoring.md", "docs/reference/openapi.yaml"), (INSTALL_AND_BUILD,), "build/release", "compat"),
     Part("lint", (CODE, ".clang-tidy", "tests/"), (INSTALL_PACKAGES, "tests/lint/tidy --all")),

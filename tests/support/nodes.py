@@ -6,6 +6,7 @@ it in any state.
 
 import array
 import contextlib
+import ctypes
 import fcntl
 import http.client
 import itertools
@@ -531,10 +532,18 @@ def first_difference(one, other):
     return f"sizes {len(left)} and {len(right)}, page size {page_size}, pages that differ: {len(pages)} {pages[:20]}"
 
 
+def pidfd_open(pid):
+    """Builds of Python for old C libraries lack os.pidfd_open()."""
+    handle = ctypes.CDLL(None, use_errno=True).syscall(434, pid, 0)
+    if handle < 0:
+        raise OSError(ctypes.get_errno(), f"pidfd_open {pid}")
+    return handle
+
+
 def has_exited(pid):
     """True once all threads of the process have ended, even if no process has reaped it."""
     try:
-        handle = os.pidfd_open(pid)
+        handle = pidfd_open(pid)
     except ProcessLookupError:
         return True
     try:

@@ -15,7 +15,7 @@ import time
 import unittest
 
 from cases import BINARY, FORWARD, ClusterCase, as_root, connect, count, fill, integrity, script_command, settle, settled_position, wait_until
-from nodes import WITHOUT_HOT_RESTART, Node, child_of, detach, has_exited, is_mounted
+from nodes import WITHOUT_HOT_RESTART, Node, child_of, detach, has_exited, is_mounted, pidfd_open
 
 CLIENT = script_command("hot_restart_client.py")
 SECONDS = float(os.environ.get("SLUICE_HOT_RESTART_SECONDS", "6"))
@@ -26,7 +26,7 @@ SEED = int(os.environ.get("SLUICE_HOT_RESTART_SEED", "1"))
 def packet_sockets(process):
     """Duplicates of that process's SOCK_SEQPACKET sockets."""
     pidfd_getfd = 438
-    handle = os.pidfd_open(process)
+    handle = pidfd_open(process)
     found = []
     for name in os.listdir(f"/proc/{process}/fd"):
         # No files: closing one gives up the locks that this process's connections have on it.

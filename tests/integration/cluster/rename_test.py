@@ -556,7 +556,7 @@ class WhileWritten(RenameCase):
 
     WRITER = """if True:
         import contextlib, sqlite3, sys
-        db, commits = sqlite3.connect(sys.argv[1], 10, isolation_level=None), 0
+        db, commits = sqlite3.connect(sys.argv[1], timeout=10, isolation_level=None), 0
         with contextlib.suppress(sqlite3.Error):
             for _ in range(100000):
                 db.execute("INSERT INTO t(text) VALUES(zeroblob(5000))")
@@ -615,7 +615,7 @@ class DuringCloses(RenameCase):
         import contextlib, sqlite3, sys
         print(flush=True)
         for _ in range(20):
-            with contextlib.suppress(sqlite3.Error), contextlib.closing(sqlite3.connect(sys.argv[1], 0.1, isolation_level=None)) as db:
+            with contextlib.suppress(sqlite3.Error), contextlib.closing(sqlite3.connect(sys.argv[1], timeout=0.1, isolation_level=None)) as db:
                 db.execute("INSERT INTO t(text) VALUES('new')")
         """
 

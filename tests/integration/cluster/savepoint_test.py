@@ -1,9 +1,15 @@
 """SQLite's savepoint bug (docs/internals/formats.md) with quorum commits and write forwarding."""
 
 import contextlib
-import sqlite3
+import ctypes
+import platform
 
-from cases import ClusterCase, connect, settled_position
+# Python may bring a SQLite without the bug. It uses the system's if that is loaded first.
+ctypes.CDLL(f"/usr/lib/{platform.machine()}-linux-gnu/libsqlite3.so.0")
+
+import sqlite3  # noqa: E402
+
+from cases import ClusterCase, connect, settled_position  # noqa: E402
 
 FILL = "WITH RECURSIVE s(i) AS (VALUES(1) UNION ALL SELECT i + 1 FROM s WHERE i < {0}) INSERT INTO big SELECT randomblob(3000) FROM s"
 OVERWRITE = "UPDATE big SET x = randomblob(3000) WHERE rowid > {0}"

@@ -193,8 +193,8 @@ class LocalNode(ClusterCase):
 
     def test_command_ignores_the_node_of_another_user(self):
         port = str(free_port())
-        pretend = ("import os, sys;"
-                   f"os.write(os.memfd_create('sluice-node'), b'http://127.0.0.1:{port}' + bytes(7) + b'0'); print(flush=True); sys.stdin.read()")
+        pretend = ("import ctypes, os, sys;"
+                   f"os.write(ctypes.CDLL(None).memfd_create(b'sluice-node', 0), b'http://127.0.0.1:{port}' + bytes(7) + b'0'); print(flush=True); sys.stdin.read()")
         for user in ROOT, USER:
             with subprocess.Popen([*user_prefix(user), sys.executable, "-c", pretend], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
                 self.assertEqual(process.stdout.readline(), b"\n")
