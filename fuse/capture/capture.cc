@@ -312,6 +312,7 @@ Result<void> CaptureImpl::start(storage::MountAccess& access) {
   TRY(tailer_.start());
   for (const DatabasePtr& database : list()) {
     context_.marked.mark(database->name());
+    database->pipeline().wal_seal().renew();
     if (options_.clients_connected || database->state().has_wal) wake(database);
     if (database->state().has_uncaptured_journal)
       tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
@@ -586,7 +587,7 @@ bool CaptureImpl::can_run_inline(const Op& op) {
   if (op.kind == OpKind::open || op.kind == OpKind::create) {
     if (op.own) return true;  // a pool thread may be waiting for it
     const DatabasePtr known = find(op.database);
-    if (known != nullptr && op.file == FileKind::wal && known->pipeline().may_have_lost_wal()) return false;
+    if (known != nullptr && op.file == FileKind::wal && known->pipeline().is_wal_suspect()) return false;
     return known == nullptr ||
            !(known->reads_mount() || (may_begin_copy(op) && known->leftover_wal().affects_copy()));
   }
@@ -604,7 +605,7 @@ ThreadPool* CaptureImpl::pool_for(const Op& op) {
 // I24. A database that has a log keeps working, even if a store that was added since cannot hold its name.
 Result<void> CaptureImpl::check_name(std::string_view name) const {
   if (name.empty() || context_.store.is_logged(std::string(name))) return {};
-  return storage::check_new_database(context_.store, name);
+  return storage::check_carried({.path = name, .is_database = true}, context_.store.options());
 }
 
 // A database whose name cannot be carried cannot be created or changed, but it can be read, moved and
@@ -689,9 +690,9 @@ int CaptureImpl::may_open(const Op& op) {
     LOG_WARN("{}: refused, because commits in this file cannot be replicated (sync)", op.path);
     return EIO;
   }
-  // I23. The first connection would take a WAL that has been removed or cut for an empty one.
-  if (database != nullptr && op.file == FileKind::wal && !op.own &&
-      database->pipeline().may_have_lost_wal() && has_foreign_change(op.database))
+  // I23. The first connection would recover whatever another program has left in the WAL.
+  if (database != nullptr && op.file == FileKind::wal && !op.own && database->pipeline().is_wal_suspect() &&
+      has_foreign_change(op.database))
     return EIO;
   if (database != nullptr && op.file == FileKind::wal) database->wal_keeper().reveal();
   if (database != nullptr && op.parked && may_begin_copy(op) && database->leftover_wal().affects_copy())
@@ -909,6 +910,7 @@ void CaptureImpl::opened(const Op& op) {
   if (external) context_.writers.add(op.handle, op.path);  // a plain file may become a database
   const DatabasePtr database = database_of(op);
   if (database == nullptr) return;
+  if (op.file == FileKind::wal) database->pipeline().wal_seal().renew();
   // The file was an ordinary one if the kernel has answered SQLite's lookups, or if a program is copying it.
   if (side && !op.own && (external || op.file == FileKind::wal) && database->pipeline().database().deleted())
     adopt(database->name());

@@ -281,6 +281,7 @@ void CapturedDatabase::opened(const Op& op) {
 void CapturedDatabase::released(const Op& op) {
   // A client that died can leave a synced but unpublished commit, which the next writer overwrites.
   if (op.file == FileKind::wal) durability_.set_client_synced({});
+  if (op.file == FileKind::wal) pipeline_->wal_seal().renew();
   if (op.file == FileKind::database) wal_keeper_.is_hidden();  // closes its descriptor if it can
 }
 

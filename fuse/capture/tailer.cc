@@ -224,10 +224,13 @@ void Tailer::poll_busy(MonotonicTime now) {
 // The watch is added before the last poll, so that no write is missed.
 bool Tailer::go_idle(Entry& entry) {
   UniqueFd wal;
-  if (const int err = confined::open_regular(confined::absolute(entry.wal_path), O_PATH, 0, wal))
-    return err != ENOENT;
-  const int watch = ::inotify_add_watch(inotify_.get(), confined::descriptor_path(wal.get()).c_str(),
-                                        IN_MODIFY | IN_ONESHOT);
+  const int err = confined::open_regular(confined::absolute(entry.wal_path), O_PATH, 0, wal);
+  // I23: clients go on committing to a WAL that another program has removed.
+  const std::shared_ptr<File> unlinked =
+      err == ENOENT ? entry.database->pipeline().files().share_wal() : nullptr;
+  if (err != 0 && unlinked == nullptr) return err != ENOENT;
+  const std::string path = confined::descriptor_path(err == 0 ? wal.get() : unlinked->fd());
+  const int watch = ::inotify_add_watch(inotify_.get(), path.c_str(), IN_MODIFY | IN_ONESHOT);
   if (watch < 0) {
     LOG_WARN("{}: cannot watch its WAL (errno {}), so it is polled; check fs.inotify.max_user_watches",
              entry.database->name(), errno);

@@ -102,6 +102,7 @@ Result<void> CapturePipeline::open_files() {
   if (!database_->deleted()) TRY(context_.store.guard().hold(name()));
   MutexLock lock(mutex_);
   least_wal_bytes_ = wal != nullptr ? value_or(wal->size(), 0, "the next capture measures it") : 0;
+  wal_seal_.renew();
   files_.set_database(file);
   wal_.set_wal(file != nullptr ? wal : nullptr);  // I3: a WAL without its database file has no content
   // In this order, a client that connects meanwhile is noticed either here or by wal_opened().
@@ -194,6 +195,7 @@ Result<void> CapturePipeline::capture_replacement() {
 Result<void> CapturePipeline::rescan_file_set() {
   TRY_ASSIGN(const auto wal, files_.open("-wal"));
   TRY_ASSIGN(const auto view, rolled_back_view(context_.store, files_.path(), database_.get()));
+  wal_seal_.renew();
   wal_.set_wal(wal);
   wal_.forget();
   durability_.reset_wal();
@@ -378,6 +380,7 @@ Result<void> CapturePipeline::end_hand_over() {
 Result<void> CapturePipeline::refresh_database_file() {
   if (files_.database() != nullptr && (database_->page_count() != 0 || has_dirty_pages())) return {};
   TRY_ASSIGN(auto file, files_.open(""));
+  wal_seal_.renew();
   files_.set_database(std::move(file));
   durability_.ancestors_changed();
   return {};
@@ -481,6 +484,7 @@ bool CapturePipeline::adopt() {
 
 void CapturePipeline::drop_wal() {
   least_wal_bytes_ = 0;
+  wal_seal_.renew();
   wal_.set_wal(nullptr);
   wal_.forget();
   durability_.names_changed();
@@ -615,6 +619,7 @@ Result<int> CapturePipeline::remove_wal(std::optional<std::uint64_t> size,
   TRY_ASSIGN(const FormatTracker::Traits file, is_readable ? format_.traits() : FormatTracker::Traits());
   least_wal_bytes_ = 0;
   TRY_ASSIGN(const int rc, perform(file.may_use_journal()));
+  wal_seal_.renew();
   if (size) return rc;
   if (const auto logged = rc == 0 ? wal_.wal_removed() : Result<void>(); logged.has_error()) {
     defer_rescan();

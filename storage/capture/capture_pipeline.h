@@ -2,6 +2,7 @@
 
 #include "storage/capture/journal_capture.h"
 #include "storage/capture/wal_capture.h"
+#include "storage/capture/wal_seal.h"
 #include "storage/recovery/renames.h"
 
 namespace sluice::storage {
@@ -146,8 +147,9 @@ class CapturePipeline final : public PageSource {
   /// Fails if such a program has changed the files, and then begins to stop the database. Every change set
   /// makes this check too.
   Result<void> check_backing_files() EXCLUDES(mutex_);
-  /// False if check_backing_files() would find nothing wrong with the WAL's size. It takes no lock.
-  bool may_have_lost_wal() const;
+  /// False if check_backing_files() would find nothing wrong with a closed WAL. It takes no commit lock.
+  bool is_wal_suspect() const;
+  WalSeal& wal_seal() { return wal_seal_; }
   /// Captures the last commits of the fenced connections, and stops the database until the next start has
   /// compared its files with the log.
   void stop_after_foreign_change() EXCLUDES(mutex_);
@@ -222,6 +224,7 @@ class CapturePipeline final : public PageSource {
   /// Reads every page.
   Result<bool> has_logged_content() REQUIRES(mutex_);
   bool has_lost_wal() REQUIRES(mutex_);
+  bool has_foreign_frames() REQUIRES(mutex_);
   std::string describe_foreign_change() REQUIRES(mutex_);
   Result<void> find_foreign_change() REQUIRES(mutex_);
 
@@ -271,6 +274,7 @@ class CapturePipeline final : public PageSource {
   Mutex& mutex_;
   const bool uses_quorum_;
   DatabaseFiles files_;
+  WalSeal wal_seal_{context_, files_};
   DurabilityTracker durability_;
   RescanTracker rescans_ GUARDED_BY(mutex_);
   FormatTracker format_ GUARDED_BY(mutex_);
@@ -281,6 +285,7 @@ class CapturePipeline final : public PageSource {
   /// The WAL's size, or 0 if the mount may have shortened it since. It changes only under mutex_.
   std::atomic<std::uint64_t> least_wal_bytes_{0};
   std::optional<Error> foreign_change_ GUARDED_BY(mutex_);
+  bool is_wal_foreign_ GUARDED_BY(mutex_) = false;  ///< that change has left no frame to trust
   std::atomic<bool> sync_requested_{false};
   std::atomic<Health> health_{Health::ok};
   std::string failure_ GUARDED_BY(mutex_);

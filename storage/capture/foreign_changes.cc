@@ -25,7 +25,8 @@ Result<bool> CapturePipeline::has_logged_content() {
   return !has_all_pages || sum == database_->pos().checksum;
 }
 
-bool CapturePipeline::may_have_lost_wal() const {
+bool CapturePipeline::is_wal_suspect() const {
+  if (wal_seal_.examine() != WalSeal::Finding::intact) return true;
   const std::uint64_t least = least_wal_bytes_;
   if (least == 0) return false;
   const std::optional<struct stat> wal = context_.store.stat(name() + "-wal");
@@ -45,6 +46,15 @@ bool CapturePipeline::has_lost_wal() {
   return false;
 }
 
+bool CapturePipeline::has_foreign_frames() {
+  if (wal_.has_lost_published_frames() || wal_.has_other_generation()) return true;
+  const WalSeal::Finding finding = wal_seal_.examine();
+  if (finding != WalSeal::Finding::touched) return finding == WalSeal::Finding::replaced;
+  if (value_or(wal_.has_broken_chain(), true, "the next start compares again")) return true;
+  wal_seal_.renew();
+  return false;
+}
+
 // Returns what another program has done, or "".
 std::string CapturePipeline::describe_foreign_change() {
   const bool loses_its_file =
@@ -56,6 +66,8 @@ std::string CapturePipeline::describe_foreign_change() {
   if (loses_its_file) return "";
   if (!is_changing && files_.wal() != nullptr && has_lost_wal())
     return "removed or cut " + files_.path("-wal");
+  is_wal_foreign_ = !is_changing && has_foreign_frames();
+  if (is_wal_foreign_) return "written " + files_.path("-wal");
   switch (context_.store.guard().examine(name())) {
     case BackingGuard::Finding::untouched:
       return "";
@@ -91,8 +103,8 @@ Result<void> CapturePipeline::find_foreign_change() {
 Result<void> CapturePipeline::check_files(const CommitInput& input) {
   Result<void> intact = find_foreign_change();
   if (intact.has_value()) return intact;
-  const bool continues_wal =
-      input.wal.frame != 0 && !rescans_.needs_full_rescan() && wal_.pending().frames() == nullptr;
+  const bool continues_wal = !is_wal_foreign_ && input.wal.frame != 0 && !rescans_.needs_full_rescan() &&
+                             wal_.pending().frames() == nullptr;
   return continues_wal && value_or(files_.wal()->size(), 0, "nothing is captured then") >= least_wal_bytes_
              ? Result<void>()
              : intact;

@@ -254,6 +254,7 @@ Result<void> LeftoverWal::empty_file() {
   TRY((*wal)->truncate(0));
   pipeline_.wal_.forget();
   pipeline_.least_wal_bytes_ = 0;
+  pipeline_.wal_seal_.renew();
   set_origin(Origin::unknown);
   return (*wal)->sync_data();
 }

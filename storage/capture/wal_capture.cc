@@ -48,7 +48,7 @@ void WalCapture::resume(const WalPosition& position) {
   pending_.resolve();
   rescans_.clear(Rescan::interrupted);
   mispredicted_.clear();
-  chain_unverified_ = true;
+  chain_ = Chain::logged;
   may_be_unpublished_ = context_.options.clients_connected && position.frame != 0 && files_.wal() != nullptr;
 }
 
@@ -115,7 +115,7 @@ Result<bool> WalCapture::file_has_last_change_set() {
 
 void WalCapture::forget() {
   resume({});
-  chain_unverified_ = false;
+  chain_ = Chain::scanned;
   all_backfilled_ = false;
 }
 
@@ -168,7 +168,7 @@ Result<void> WalCapture::capture_live(const IndexState& index, Trigger trigger) 
              files_.name());
     return make_error(Errc::io, files_.name() + ": stale checkpoint");
   }
-  chain_unverified_ = true;
+  chain_ = Chain::published;
   all_backfilled_ = false;
   if (cursor_.first_unsalted() != 0)  // the old wal-index stays visible until the first client rebuilds it
     return index.position() == position ? Result<void>() : rescan(kUnsaltedLost);
@@ -217,15 +217,14 @@ Result<void> WalCapture::capture_dead(Trigger trigger) {
   }
   if (header.has_error()) {
     if (!means_no_frames(header.error())) return header.error();
-    chain_unverified_ = false;
+    chain_ = Chain::scanned;
     return revert_pending();
   }
   if (!cursor_.tracks(header->salts)) {
-    if (position.frame == 0 || header->salts != position.salts) chain_unverified_ = false;
+    if (position.frame == 0 || header->salts != position.salts) chain_ = Chain::scanned;
     cursor_.follow(*header);
   }
-  if (chain_unverified_ && !all_backfilled_) {
-    chain_unverified_ = false;
+  if (chain_ != Chain::scanned && !all_backfilled_) {
     TRY(verify_chain(*header));
   } else {
     TRY_ASSIGN(const bool continues, chain_continues());
@@ -252,6 +251,28 @@ bool WalCapture::has_hole() const {
   return last && last->pgno == 0;
 }
 
+// A client that restarts the WAL changes the wal-index before it writes a frame.
+bool WalCapture::has_other_generation() const {
+  if (files_.wal() == nullptr || !cursor_.has_frames()) return false;
+  const WalPosition& captured = cursor_.position();
+  const auto last = value_or(frames_.header(captured.frame), std::nullopt, "capture reports the error");
+  if (!last || last->zero_salt || last->salts == captured.salts || files_.liveness() != Liveness::live)
+    return false;
+  const auto index = files_.index()->read();
+  return index.has_value() && index->state == HeaderState::valid && index->header.salts == captured.salts &&
+         index->header.mx_frame >= captured.frame && files_.index()->is_initialized();
+}
+
+Result<bool> WalCapture::has_broken_chain() const {
+  if (files_.wal() == nullptr || is_backfilled()) return false;
+  TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(*files_.wal()));
+  if (!cursor_.tracks(header.salts)) return false;
+  TRY_ASSIGN(const auto scan, scan_chain(*files_.wal(), header, {header.salts, 0, header.checksum}));
+  if (scan.end.frame >= cursor_.position().frame) return false;
+  TRY_ASSIGN(const bool is_unsalted, frames_.is_unsalted(scan.valid_frames + 1));
+  return !is_unsalted;
+}
+
 Result<void> WalCapture::capture_appended() {
   if (files_.wal() == nullptr || !cursor_.has_header() || pending_.frames() != nullptr) return {};
   TRY(scan_chain(*files_.wal(), cursor_.header(), cursor_.position(), &frames_.new_batch()));
@@ -273,9 +294,11 @@ Result<bool> WalCapture::chain_continues() {
   return has_frame(*files_.wal(), cursor_.header(), position.frame + 1);
 }
 
-// After the last client has gone, recovery may stop before the cursor (unsalted frames, a lost write-back).
-// TXIDs never go back, so the difference becomes a change set, unless repair() can still prevent the loss.
+// After the last client has gone, recovery may stop before the cursor. For a commit that may never have been
+// published, the difference becomes a change set. Any other loss stops the database (I23), unless repair()
+// can still prevent it.
 Result<void> WalCapture::verify_chain(const sqlite::WalHeader& header) {
+  const bool was_published = std::exchange(chain_, Chain::scanned) == Chain::published;
   const WalPosition position = cursor_.position();
   if (position.frame == 0) return {};
   TRY_ASSIGN(const auto scan, scan_chain(*files_.wal(), header, {header.salts, 0, header.checksum}));
@@ -291,6 +314,7 @@ Result<void> WalCapture::verify_chain(const sqlite::WalHeader& header) {
   } else {
     TRY_ASSIGN(const bool repairable, note_unsalted(scan));
     if (repairable) return {};
+    if (was_published) chain_ = Chain::broken;
   }
   return rescan(fmt::format("its WAL is valid up to frame {} only, but frame {} was captured", scan.end.frame,
                             position.frame));
@@ -362,7 +386,7 @@ Result<bool> WalCapture::has_work() {
     return !cursor_.tracks(index.header.salts) || index.header.mx_frame != cursor_.position().frame;
   }
   if (files_.shm_state() == ShmState::closing) return has_commit_since_closing();
-  if (chain_unverified_) return true;
+  if (chain_ != Chain::scanned) return true;
   const auto header = sqlite::read_wal_header(*files_.wal());
   if (header.has_error()) return cursor_.first_unsalted() != 0;
   if (!cursor_.tracks(header->salts)) return true;
@@ -570,6 +594,14 @@ Result<FrameSet> WalCapture::seek_to_visible_end() {
   return visible;
 }
 
+// The number of frames at the start of the WAL whose pages the log has.
+std::uint32_t WalCapture::count_logged_frames() const {
+  const WalPosition logged = database_.wal_position();
+  if (logged.frame == 0 || !cursor_.tracks(logged.salts)) return 0;
+  const auto checksum = checksum_at(logged.frame);
+  return checksum.has_value() && *checksum == logged.checksum ? logged.frame : 0;
+}
+
 Result<void> WalCapture::compare_all() {
   TRY_ASSIGN(FrameSet visible, seek_to_visible_end());
   if (files_.liveness() != Liveness::live) {  // SQLite deletes a WAL that it finds beside an empty file
@@ -598,7 +630,14 @@ Result<void> WalCapture::compare_all() {
     TRY(frames_.read_page(entry->frame, page_));
     return pages_.as_backfilled(page_, page_);
   };
-  const CommitInput input{page_size, visible.commit, pages, read, kNoOldContent, visible.end};
+  // A client chooses the bytes of a new frame, and so its page's checksum too.
+  const auto is_in_no_new_frame = [&, logged = count_logged_frames()](Pgno pgno, ByteView) {
+    const auto* entry = visible.find(pgno);
+    return entry == nullptr || entry->frame <= logged;
+  };
+  const FunctionRef<bool(Pgno, ByteView)> is_unchanged = is_in_no_new_frame;
+  const CommitInput input{page_size,     visible.commit, pages,   read,
+                          kNoOldContent, visible.end,    nullptr, &is_unchanged};
   durability_.captured_from_file();  // I2
   TRY(commit_or_rebase(context_, database_, input));
   pending_.resolve();  // its pages were compared too

@@ -83,6 +83,13 @@ class WalCapture {
   bool is_backfilled() const { return all_backfilled_ || !cursor_.has_frames(); }
   /// True if another program has cut off captured frames, and a client has appended since.
   bool has_hole() const;
+  /// True if the WAL has been overwritten with another generation than that of its clients' wal-index.
+  bool has_other_generation() const;
+  /// True if SQLite's recovery would stop before the cursor, at a frame that SQLite did not write like that.
+  /// Reads the whole WAL.
+  Result<bool> has_broken_chain() const;
+  /// True once capture has found such a frame among those that a wal-index had published.
+  bool has_lost_published_frames() const { return chain_ == Chain::broken; }
   /// Captures the commits after the cursor, even if the frames before it are gone. No client may be
   /// connected.
   Result<void> capture_appended();
@@ -114,6 +121,7 @@ class WalCapture {
   Result<void> capture_mispredicted();
   Result<void> revert_pending();
   Result<FrameSet> seek_to_visible_end();
+  std::uint32_t count_logged_frames() const;
   Result<void> compare_all();
   Error busy(const char* why) const { return make_error(Errc::busy, files_.name() + ": " + why); }
 
@@ -130,7 +138,9 @@ class WalCapture {
   /// The pages that check_backfill() found to differ, with their logged checksums at that time.
   std::map<Pgno, Checksum> mispredicted_;
   std::optional<sqlite::WalPosition> last_commit_at_closing_;
-  bool chain_unverified_ = false;    ///< the cursor comes from a wal-index or the log, not from a scan
+  /// What is known of the checksum chain up to the cursor.
+  enum class Chain { scanned, logged, published, broken };
+  Chain chain_ = Chain::scanned;
   bool may_be_unpublished_ = false;  ///< after a hot restart, until restore_pending() has seen the wal-index
   bool all_backfilled_ = false;
   bool writers_excluded_ = false;

@@ -280,8 +280,9 @@ class PrimaryFiles {
       if (record.wal.salts == header_.salts) logged_frames = std::max(logged_frames, record.wal.frame);
     });
     if (logged_.salts == header_.salts) logged_frames = logged_.frame;
-    const bool is_earlier_wal =
-        (logged_frames != 0 && logged_.salts != header_.salts) || precedes_logged_wal();
+    // After a foreign change, the node has logged its clients' last commits before it stopped.
+    const bool is_known_wal = logged_frames != 0 || stop == LastStop::foreign_change;
+    const bool is_earlier_wal = (is_known_wal && logged_.salts != header_.salts) || precedes_logged_wal();
     const auto leaves_only_new_commits = [&](std::uint32_t frame) {
       return stop != LastStop::clean_without_wal && !is_earlier_wal && frame >= logged_frames;
     };

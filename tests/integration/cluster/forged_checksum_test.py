@@ -74,6 +74,16 @@ class ForgedChecksum(BackupCase):
             shutil.copyfile(outside, self.primary.path("app.db"))
             self.assert_everywhere("app.db", number)
 
+    def test_copied_wal(self):
+        self.nodes()
+        create(outside := self.file("outside.db"), "wal")
+        shutil.copyfile(outside, self.primary.path("app.db"))
+        self.assert_everywhere("app.db", 0)
+        with contextlib.closing(connect(outside)) as db:
+            db.execute(update(1))
+            shutil.copyfile(outside + "-wal", self.primary.path("app.db-wal"))
+        self.assert_everywhere("app.db", 1)
+
     def test_unchanged_pages_are_still_left_out(self):
         self.nodes()
         for mode in "wal", "delete":
