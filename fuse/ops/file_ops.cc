@@ -416,8 +416,9 @@ void FileOps::write_now(Request request, const WriteRequest& write, ByteView dat
   const auto handle = write.offset == 0 && !write.is_mapped ? p_.handles.find(write.handle) : std::nullopt;
   if (handle && kinds_.before_first_page(*node, *handle, data)) node = p_.nodes.find(write.node);
   if (!node) return request.error(ESTALE);
-  // SQLite opens its side files for reading too.
-  if (handle && handle->write_only && node->linked && is_observed(node->kind) && p_.store != nullptr)
+  // SQLite opens its side files for reading too. Only a super-journal's flags are those of an upload.
+  const bool may_be_upload = handle && (handle->write_only || node->kind == FileKind::super_journal);
+  if (may_be_upload && node->linked && is_observed(node->kind) && p_.store != nullptr)
     if (const int refusal = refusal_of_name(storage::check_side_name(*p_.store, node->names->path, data)))
       return request.error(refusal);
   if (is_observed(node->kind)) return write_observed(std::move(request), *node, write, data);

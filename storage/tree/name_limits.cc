@@ -3,6 +3,7 @@
 #include "storage/sqlite/database_header.h"
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest/manifest.h"
+#include "storage/tree/ordinary_files.h"
 #include "storage/walk_tree.h"
 
 namespace sluice::storage {
@@ -52,12 +53,14 @@ Result<void> check_new_entry(const Store& store, const std::string& path, std::s
 }
 
 Result<void> check_new_database(const Store& store, std::string_view name) {
-  return check_carried({.path = name, .is_database = true}, store.options());
+  TRY(check_carried({.path = name, .is_database = true}, store.options()));
+  return check_side_files(store, std::string(name));
 }
 
 Result<void> check_rename(const Store& store, const std::string& from, const std::string& to,
                           bool is_database) {
   if (store.options().local.matches(to)) return {};
+  if (is_database) TRY(check_side_files(store, to, from));
   const std::size_t growth = to.size() - std::min(to.size(), from.size());
   std::size_t bytes = store.manifest().size_bytes();
   Result<void> outcome;

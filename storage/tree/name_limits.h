@@ -2,7 +2,7 @@
 // other functions apply it to the ways in which a name can appear. Paths are relative to the mount.
 //
 // Errc::too_large: the name is too long. Errc::no_space: there are too many. Errc::invalid_argument: a store
-// refuses one of its characters.
+// refuses one of its characters. Errc::exists: an ordinary file would become the database's side file.
 #pragma once
 
 #include <string>

@@ -23,6 +23,7 @@
 #include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
+#include "storage/tree/name_limits.h"
 #include "storage/tree/own_access.h"
 #include "storage/tree/start_repairs.h"
 #include "storage/types/database_name.h"
@@ -68,7 +69,8 @@ bool may_have_side_files(const Store& store, const std::string& path) {
   if (has_database(store, path)) return true;
   const auto head = read_head(store, path);
   return head &&
-         (store.find(path) != nullptr || all_zero(head->bytes) || sqlite::looks_like_database(head->bytes));
+         (store.find(path) != nullptr || all_zero(head->bytes) || sqlite::looks_like_database(head->bytes)) &&
+         check_new_database(store, path).has_value();
 }
 
 /// False if SQLite cannot have written `head` to a side file with this name. It writes some headers last.
@@ -571,6 +573,22 @@ Result<void> check_side_name(const Store& store, const std::string& path, std::o
       fmt::format("{}: SQLite needs this name for the database {}; choose another one", path, base));
 }
 
+Result<void> check_side_files(const Store& store, const std::string& name, const std::string& from) {
+  std::vector<std::string> paths = store.manifest().paths_with_prefix(name + "-mj");
+  for (const char* suffix : {"-journal", "-wal", "-shm"}) paths.push_back(name + suffix);
+  for (const std::string& path : paths) {
+    const bool is_replicated =
+        is_known_file(store, path) || store.manifest().find(path).type != EntryType::absent;
+    if (!is_replicated || path == from || side_file_base(path) != name || !store.stat(path)) continue;
+    if (const std::optional<Head> head = read_head(store, path);
+        !head || !may_be_side_file(path, head->bytes))
+      return make_error(
+          Errc::exists,
+          fmt::format("{}: SQLite would take {} for its own file; rename that first", name, path));
+  }
+  return {};
+}
+
 Result<void> check_side_name(const Store& store, const std::string& path, const std::string& from) {
   // A database that takes this name is no longer beside it.
   if (const std::string base = side_file_base(path); base.empty() || base == from) return {};
@@ -620,6 +638,12 @@ void note_files_stopped(Store& store) {
   if (store.files().changed_files().empty() && store.files().sync().has_value())
     ignore_error(store.fs().open(store.data_dir() + kFilesStoppedFile, {.write = true, .create = true}),
                  "the next start is only more careful");
+}
+
+std::optional<timespec> time_of_clean_stop(Store& store) {
+  struct stat st{};
+  if (confined::stat(store.fs().locate(store.data_dir() + kFilesStoppedFile), st) != 0) return std::nullopt;
+  return st.st_mtim;
 }
 
 void add_unused_files_to_manifest(Store& store, const MountAccess& access,

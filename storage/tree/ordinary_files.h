@@ -7,6 +7,7 @@
 #include "storage/lineage.h"
 #include "storage/mount_access.h"
 #include "storage/store.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::storage {
 
@@ -42,6 +43,9 @@ Result<void> check_name_is_free(const Store& store, const std::string& name);
 Result<void> check_side_name(const Store& store, const std::string& path, std::optional<ByteView> head);
 /// The same for the rename of `from` to `path`.
 Result<void> check_side_name(const Store& store, const std::string& path, const std::string& from);
+/// The same for the files that would become side files of the database `name`, which is new or renamed
+/// `from`.
+Result<void> check_side_files(const Store& store, const std::string& name, const std::string& from = "");
 
 /// Enters the backing tree's ordinary files in the FileTable, and hashes those that differ from the manifest.
 /// Their entries become unconfirmed. Call it once, before the node uses the manifest or serves.
@@ -61,6 +65,8 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart);
 /// Call at the end of a clean stop, if adopt_files() has succeeded. The next start then takes a changed file
 /// for the operator's work, even if the machine has restarted.
 void note_files_stopped(Store& store);
+/// When the previous run called that function, if it did. adopt_files() forgets it.
+std::optional<timespec> time_of_clean_stop(Store& store);
 
 /// A replica calls this with the result of adopt_files(), before it connects. Its previous process may have
 /// placed these files without saving their entries, and replication removes only listed files. An empty

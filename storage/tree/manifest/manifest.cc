@@ -48,6 +48,14 @@ bool Manifest::any_below(const std::string& directory,
                              [&](const auto& one) { return test(one.first, one.second); });
 }
 
+std::vector<std::string> Manifest::paths_with_prefix(const std::string& prefix) const {
+  MutexLock lock(mutex_);
+  std::vector<std::string> paths;
+  for (auto it = entries_.lower_bound(prefix); it != entries_.end() && it->first.starts_with(prefix); ++it)
+    paths.push_back(it->first);
+  return paths;
+}
+
 ManifestEntries Manifest::expand(const DirectoryMoves& moves) const {
   ManifestEntries changes;
   for (const DirectoryMove& move : moves) {

@@ -35,6 +35,8 @@ class Manifest {
   /// True if `test` holds for an entry below `directory`. `test` must not use the manifest.
   bool any_below(const std::string& directory,
                  FunctionRef<bool(const std::string&, const ManifestEntry&)> test) const EXCLUDES(mutex_);
+  /// The listed paths that begin with `prefix`.
+  std::vector<std::string> paths_with_prefix(const std::string& prefix) const EXCLUDES(mutex_);
   /// The entries of `path` and of everything below it.
   ManifestEntries subtree(const std::string& path) const EXCLUDES(mutex_);
   /// Calls `visit` for every entry, in order, without copying it. `visit` must not use the manifest.

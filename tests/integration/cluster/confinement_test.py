@@ -6,7 +6,7 @@ import socket
 import stat
 import unittest
 
-from cases import OTHER_USER, ROOT, USER, ClusterCase, as_user, connect, count, fill, settled_position, wait_until
+from cases import OTHER_USER, ROOT, USER, ClusterCase, as_root, as_user, connect, count, fill, settled_position, wait_until
 
 
 def write(path, rows=3, start=0, mode="delete"):
@@ -81,9 +81,9 @@ class Confinement(ClusterCase):
         for number, make in enumerate(self.makers):
             for suffix in ("-wal", "-shm", "-journal"):
                 names.append(f"{number}{suffix}.db")
-                make(primary.path(names[-1] + suffix))  # first, because the mount refuses it beside a database
-                write(primary.path("new.db"))
-                os.rename(primary.path("new.db"), primary.path(names[-1]))
+                write(primary.path(names[-1]))
+                with as_root():  # the mount refuses it beside a database, but an earlier version did not
+                    make(os.path.join(primary.data, "fs", names[-1] + suffix))
         return names
 
     def check_replication(self, primary, replica, names):

@@ -4,6 +4,7 @@ import contextlib
 import errno
 import os
 import random
+import shutil
 import stat
 import subprocess
 
@@ -87,8 +88,8 @@ class RandomTree:
         return (*parent, name)
 
     def pairs_with_a_database(self, tree):
-        """SQLite itself would consume a file that has the name of a database's side file."""
-        return any(content == self.database and (*path[:-1], path[-1] + suffix) in tree
+        """An empty file is a valid side file, which SQLite itself would consume."""
+        return any(content == self.database and tree.get((*path[:-1], path[-1] + suffix)) == b""
                    for path, content in tree.items() for suffix in SIDE_SUFFIXES)
 
     def apply(self, after, change):
@@ -113,8 +114,13 @@ class RandomTree:
         content = self.random.choice([b"", self.database, self.database, self.random.randbytes(self.random.choice([1, 700, 8192]))])
 
         def make(directory, name):
-            with open_in(directory, name, "xb") as file:
-                file.write(content)
+            file = open_in(directory, name, "xb")
+            try:
+                with file:
+                    file.write(content)
+            except OSError:  # the creation was an operation of its own
+                os.unlink(name, dir_fd=directory)
+                raise
         self.add(content, make)
 
     def make_directory(self, path=None):
@@ -188,6 +194,25 @@ class Names(TreeCase):
         for suffix in "-wal", "-shm", "-journal":
             self.assertRaises(PermissionError, write, primary.path("travel" + suffix), b"precious")
         self.assertIn("SQLite needs this name for the database travel", primary.log_tail())
+
+    def test_database_takes_no_ordinary_file_for_its_own(self):
+        primary = self.backed_up()
+        top = os.fsencode(primary.mount)
+        expected = {(b"a.db-wal",): b"notes", (b"b.db-journal",): b"a diary", (b"c.db-shm",): b"more notes"}
+        for (name,), content in expected.items():
+            with open(os.path.join(top, name), "wb") as file:
+                file.write(content)
+        outside = self.database_file("outside.db")
+        with open(outside, "rb") as file:
+            expected[b"moved.db",] = expected[b"a.db",] = file.read()
+        shutil.copyfile(outside, primary.path("a.db"))
+        shutil.copyfile(outside, primary.path("moved.db"))
+        self.assertRaises(PermissionError, os.rename, primary.path("moved.db"), primary.path("b.db"))
+        self.assertIn("rename that first", primary.log_tail())
+        self.assert_backup_has(primary, expected)
+        primary.stop()
+        primary.start()
+        self.assert_backup_has(primary, expected)
 
     def test_longest_path_is_returned_and_a_longer_one_refused(self):
         primary = self.backed_up()
