@@ -726,7 +726,7 @@ void Destination::note_entry(const std::string& path, storage::EntryType type) {
 }
 
 // The owner and the mode of a database are in its restore points, and not in the tree. A database that has a
-// lasting error fails its own commits, and does not hold back the files.
+// lasting error of its own fails its commits, and does not hold back the files. A store's refusal does.
 Result<void> Destination::await_attributes() {
   std::map<std::string, std::uint64_t> tickets;
   {
@@ -735,8 +735,8 @@ Result<void> Destination::await_attributes() {
   }
   for (const auto& [name, ticket] : tickets) {
     const auto done = uploads_.await(name, ticket, [this] { return cancelled_.load(); });
-    if (done.has_error() && (is_outage(done.error()) || done.error().code == Errc::cancelled))
-      return done.error();
+    constexpr std::array kLasting{Errc::corrupt, Errc::exists, Errc::too_large, Errc::unsupported};
+    if (done.has_error() && !std::ranges::contains(kLasting, done.error().code)) return done.error();
     MutexLock lock(tree_upload_mutex_);
     if (const auto found = attribute_tickets_.find(name);
         found != attribute_tickets_.end() && found->second == ticket)
