@@ -28,6 +28,7 @@
 #include "server/backup/application_record.h"
 #include "server/backup/node_backup.h"
 #include "server/backup/overlap_guard.h"
+#include "server/maintenance/backing_check.h"
 #include "server/maintenance/maintenance.h"
 #include "server/maintenance/scrub.h"
 #include "server/maintenance/volume_stamper.h"
@@ -147,6 +148,9 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   // ApiNode
   StatusHistory history() override { return sampler_.history(); }
   std::vector<Problem> probe() override;
+  void note_verified(const std::string& name, const VerifyReport& report) override {
+    scrubber_.record(name, report);
+  }
   net::Credentials credentials() const override { return secrets_->credentials(); }
   Result<void> upgrade() override;
   Result<void> stop_application_manually(StopPurpose purpose) override;
@@ -199,6 +203,10 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   void schedule_maintenance();
   void maintain();
   void check_backing_files();
+  bool has_damaged_copy(const std::string& name);
+  VerifyOptions until_stop() const {
+    return {.cancelled = [this] { return stopping_.load(); }, .before_batch = {}};
+  }
   void hand_over();
   bool has_only_copy_of_changes() const;
   void await_lease_for_last_uploads();
@@ -267,7 +275,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   bool follows_first_start_ = false;  // the application starts after that of the primary
   bool is_copy_ = false;              // the data directory was copied or restored before this start
   bool serves_http_ = false;
-  bool has_started_ = false;
+  std::atomic<bool> has_started_ = false;
   bool has_logged_first_start_ = false;
   std::shared_ptr<void> final_pause_;  // see NodeApplication::pause()
   bool stopped_ = false;
@@ -333,6 +341,8 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   // Recovery writes the files, and may replace them, so an outside SQLite must be found before it.
   for (const auto& database : store_->list())
     if (!is_hot_restart_ && !database->deleted()) TRY(store_->guard().probe(database->name()));
+  const std::vector<std::string> changed_offline =
+      store_->last_role() == Role::replica ? find_changed_since_stop(*store_) : std::vector<std::string>();
   if (store_->manifest().empty()) TRY(storage::check_adopted_tree(store_->fs_dir(), store_->options()));
   if (!is_hot_restart_) TRY(storage::delete_replaced_databases(*store_));
   TRY_ASSIGN(const std::vector<std::string> undecided_files, storage::adopt_files(*store_, is_hot_restart_));
@@ -348,6 +358,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, refused));
   const Role role = plan.role;
   TRY(guard_databases(*store_));
+  for (const std::string& name : changed_offline) store_->guard().suspect(name);
   observe_store();
   files_ = std::make_unique<NodeFiles>(file_sources());
   parts_ = std::make_unique<NodeParts>(NodeParts{config_, sync_, hostname_, *secrets_, descriptors_, *store_,
@@ -356,6 +367,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   parts_->lease_state = lease_state_.get();
   parts_->apply_latency = &apply_latency_;
   if (config_.lease.elects()) parts_->membership = this;
+  parts_->has_foreign_change = std::bind_front(&NodeImpl::has_damaged_copy, this);
   parts_->on_applied = [this](const std::string& database) { notifier_.changed(database); };
   application_ = std::make_unique<NodeApplication>(config_, std::move(runner_socket_), proxy(),
                                                    [this] { return cluster_stop(); });
@@ -438,6 +450,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   record_->start();
   if (alerter_) alerter_->start();
   has_started_ = true;
+  if (!changed_offline.empty()) maintenance_.schedule("", monotonic_now());
   LOG_INFO("{} {} serves {} from {}, API on {}", role == Role::primary ? "primary" : "replica", hostname_,
            config_.mountpoint, config_.data_dir,
            http_->port() != 0 ? fmt::format("port {}", http_->port()) : config_.listen);
@@ -624,20 +637,37 @@ void NodeImpl::maintain() {
 // I23. A capture checks its database too, but an idle one and a replica have none.
 void NodeImpl::check_backing_files() {
   const std::shared_ptr<PrimaryRole> primary = roles_->primary();
+  const std::map<std::string, ScrubStatus> scrubbed = scrubber_.status();
   for (const auto& database : store_->list()) {
     const std::string& name = database->name();
-    if (stopping_ || !store_->guard().is_suspect(name)) continue;
+    if (stopping_) return;
     if (primary != nullptr) {
-      ignore_error(primary->capture().capture_now(name), "a database that stops reports that itself");
+      if (store_->guard().is_suspect(name))
+        ignore_error(primary->capture().capture_now(name), "a database that stops reports that itself");
       continue;
     }
-    // The suspicion stays if the pages are wrong, so that a promotion before their repair finds it.
-    VerifyOptions options;
-    options.cancelled = [this] { return stopping_.load(); };
-    const auto report = verify_database(*database, options);
-    if (report.has_error()) continue;
-    report->ok() ? store_->guard().clear_suspicion(name) : roles_->now()->scrub_found(name, *report);
+    auto report = value_or(compare_suspect(*store_, name, until_stop()), std::nullopt, "the suspicion stays");
+    if (const auto last = scrubbed.find(name);
+        !report && last != scrubbed.end() && last->second.bad_pages != 0)
+      if (const auto again = verify_database(*database, until_stop()); again.has_value()) report = *again;
+    if (!report) continue;
+    scrubber_.record(name, *report);
+    if (!report->ok()) roles_->now()->scrub_found(name, *report);
   }
+}
+
+// I23. The maintenance asks for the repair, because the applier may be waiting for this client's request.
+bool NodeImpl::has_damaged_copy(const std::string& name) {
+  const Result<std::optional<VerifyReport>> report = compare_suspect(*store_, name, until_stop());
+  if (report.has_error()) return true;
+  if (!*report) return false;
+  const bool was_intact = scrubber_.record(name, **report);
+  if ((*report)->ok()) return false;
+  if (was_intact) {
+    LOG_ERROR("{}: another program has changed its backing file; reads fail until the repair", name);
+    if (has_started_) maintenance_.schedule("", monotonic_now());
+  }
+  return true;
 }
 
 bool NodeImpl::is_primary() const {

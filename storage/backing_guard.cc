@@ -153,6 +153,12 @@ bool BackingGuard::is_written(int fd) {
   return held != nullptr && held->is_written;
 }
 
+void BackingGuard::suspect(const std::string& name) {
+  MutexLock lock(mutex_);
+  if (const auto inode = inodes_.find(name); inode != inodes_.end())
+    held_.at(inode->second).is_written = true;
+}
+
 // A write during the comparison has changed the stamp again, so the next examine() finds it.
 void BackingGuard::clear_suspicion(const std::string& name) {
   MutexLock lock(mutex_);

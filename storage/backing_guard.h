@@ -57,6 +57,8 @@ class BackingGuard {
   bool is_suspect(const std::string& name) { return examine(name) != Finding::untouched; }
   /// Tests for Finding::written through a descriptor of the file.
   bool is_written(int fd) EXCLUDES(mutex_);
+  /// Makes examine() report Finding::written, for a change before hold().
+  void suspect(const std::string& name) EXCLUDES(mutex_);
   /// Call when a comparison after examine() has found the right content.
   void clear_suspicion(const std::string& name) EXCLUDES(mutex_);
 

@@ -64,6 +64,8 @@ struct WriteGuardOptions {
   /// Must outlive the guard. nullptr disables write forwarding.
   WriteForwarding* forwarding = nullptr;
   LockArbiter* lock_arbiter = nullptr;  ///< see Observer::lock_arbiter()
+  /// See SideFileObserver.
+  std::function<bool(const std::string&)> has_foreign_change = [](const std::string&) { return false; };
 };
 
 /// Thread-safe. All operations except forwarded commits run inline.
@@ -103,6 +105,9 @@ class WriteGuard final : public Observer, TreeObserver, FileObserver, SideFileOb
   }
   bool file_lacks_commits(std::string_view database) override {
     return options_.forwarding != nullptr && options_.forwarding->file_lacks_commits(database);
+  }
+  bool has_foreign_change(std::string_view database) override {
+    return options_.has_foreign_change(std::string(database));
   }
   bool hides_unused_side_files(std::string_view database) override { return names_.is_replicated(database); }
   bool needs_wal_writes(std::string_view database) override { return names_.uses_quorum(database); }

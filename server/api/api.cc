@@ -801,8 +801,8 @@ Api::Response Api::branch(const Call& call) {
                       "'" + timestamp + "' is not a past time such as 2026-12-24T10:00:00Z");
   TRY(storage::check_database_name(source));
   TRY(check_import_name(name));
-  TRY(storage::check_new_database(store, name));
   TRY(storage::check_name_is_free(store, name));  // before the copy, which can take long
+  TRY(storage::check_new_database(store, name));
   if (store.find(source) != nullptr || (!time_ms && store.is_damaged(source))) TRY(captured_database(call));
   TRY_ASSIGN(const DatabaseCopy copy,
              copy_for_branch(store, node_.backup(), source, time_ms, call.request.cancelled));
@@ -847,6 +847,7 @@ Api::Response Api::verify(const Call& call) {
                                              "' cannot be checked, because it is not replicated: " +
                                              reports.reason(database.name()));
   }
+  node_.note_verified(database.name(), report);
   if (flag(request, "integrity")) {
     const auto copy = copy_to_temp(database, store, request.cancelled, show_copying(progress));
     if (copy.has_error() && copy.error().code != Errc::corrupt) return copy.error();

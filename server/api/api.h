@@ -88,6 +88,8 @@ class ApiNode {
   virtual StatusHistory history() = 0;
   /// The problems that only a trial shows (server/overview/node_probe.h), and those of the alerts. Blocks.
   virtual std::vector<Problem> probe() { return {}; }
+  /// Lets the status show what a comparison of a database with its checksums has found.
+  virtual void note_verified(const std::string& /*name*/, const VerifyReport& /*report*/) {}
   /// For requests to other nodes.
   virtual net::Credentials credentials() const = 0;
   /// Requests a hot restart into the installed executable, without blocking. Errc::unsupported without hot

@@ -31,6 +31,16 @@ std::map<std::string, ScrubStatus> Scrubber::status() const {
   return status_;
 }
 
+bool Scrubber::record(const std::string& name, const VerifyReport& report) {
+  MutexLock lock(mutex_);
+  ScrubStatus& status = status_[name];
+  status.ended_ms = system_clock().wall_ms();
+  status.pages = report.pages;
+  const bool was_intact = std::exchange(status.bad_pages, report.bad_count) == 0;
+  if (was_intact) status.bad_total += report.bad_count;
+  return was_intact;
+}
+
 void Scrubber::run() {
   for (const auto& database : store_->list()) {
     if (stopping()) return;
@@ -87,14 +97,7 @@ void Scrubber::scrub(storage::Database& database) {
     if (report.error().code != Errc::cancelled) LOG_WARN("{}: scrub: {}", name, report.error().to_string());
     return;
   }
-  {
-    MutexLock lock(mutex_);
-    ScrubStatus& status = status_[name];
-    status.ended_ms = store_->clock().wall_ms();
-    status.pages = report->pages;
-    status.bad_pages = report->bad_count;
-    status.bad_total += report->bad_count;
-  }
+  record(name, *report);
   if (report->bad_count == 0 && report->sum_matches) return;
   LOG_ERROR("{}: the scrub found {} of {} pages that do not match their checksums (the first is page {}){}",
             name, report->bad_count, report->pages,

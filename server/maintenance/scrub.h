@@ -41,6 +41,9 @@ class Scrubber {
              DamagedFile damaged_file = {});
   void stop() { scheduler_.join(); }
   std::map<std::string, ScrubStatus> status() const EXCLUDES(mutex_);
+  /// Records the result of a comparison, whoever has made it. Returns true if the previous one found no
+  /// damage.
+  bool record(const std::string& name, const VerifyReport& report) EXCLUDES(mutex_);
 
  private:
   void run();

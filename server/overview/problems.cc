@@ -74,7 +74,7 @@ void add_database_problems(ProblemList& list, const NodeStatus& status) {
   list.add_each(Kind::database, all, error, "databases have damaged pages",
                 "run `sluice db check` on that node, with --repair on a replica", [](Database d) {
                   if (!d.scrub || d.scrub->bad_pages == 0) return std::string();
-                  return fmt::format("{}: the last scrub found {} damaged pages", d.name, d.scrub->bad_pages);
+                  return fmt::format("{}: the last check found {} damaged pages", d.name, d.scrub->bad_pages);
                 });
   list.add_each(Kind::file_use, all, warning, "databases have warnings", "",
                 [](Database d) { return message_if_any(d, "has a warning", d.warning); });

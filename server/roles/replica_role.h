@@ -95,7 +95,8 @@ class ReplicaRole final : public ServingRole,
   fuse::WriteGuard guard_{*this,
                           {.allow_write_opens = parts_.config.write_modes().holds_write_locks,
                            .forwarding = &forwarding_,
-                           .lock_arbiter = &forwarding_}};
+                           .lock_arbiter = &forwarding_,
+                           .has_foreign_change = parts_.has_foreign_change}};
   storage::MountAccess* access_ = nullptr;
   std::unique_ptr<storage::Replica> replica_;
   std::atomic<storage::Replica*> live_{nullptr};  ///< replica_, for virtual file reads that race serve()

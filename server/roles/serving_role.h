@@ -45,6 +45,10 @@ struct NodeParts {
   std::function<void(const std::string& database)> on_applied{};
   /// See replication::SubscriberOptions::on_watermark. Set before creating a role.
   std::function<void(Watermark)> on_watermark{};
+  /// A replica's fuse::SideFileObserver::has_foreign_change(). Set before creating a role.
+  std::function<bool(const std::string& database)> has_foreign_change = [](const std::string&) {
+    return false;
+  };
   LatencyHistogram* apply_latency = nullptr;  ///< see storage::ReplicaOptions
   NodeApplication* application = nullptr;     ///< set before creating NodeRoles
   /// See ForwardingParts. Optional; set before creating a role.

@@ -242,6 +242,7 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
 Result<bool> SnapshotInstaller::needs_new_file(SnapshotFiles& snapshot, const DatabaseState& end) {
   TRY_ASSIGN(const bool unfinished, context_.store.markers().exists(Marker::new_file, name_));
   if (unfinished || !files_.is_open()) return true;
+  if (context_.store.guard().examine(name_) == BackingGuard::Finding::replaced) return true;  // I23
   const auto read = [&](Pgno pgno, ByteSpan out) {
     return snapshot.collected(pgno) != Checksum{} ? snapshot.image().read(pgno, out)
                                                   : local_.read_verified(pgno, out);

@@ -231,6 +231,70 @@ class ProgramsWithoutLocks(BackingCase):
             primary.start()
             self.assert_backup_equals(primary, 120)
 
+    def old_wal(self, primary):
+        """Gives app.db 150 rows and no WAL. Returns a copy of the WAL that it had at 120 rows."""
+        db = self.busy_database(primary)
+        with as_root():
+            shutil.copyfile(backing(primary) + "-wal", old := os.path.join(self.root, "old-wal"))
+        db.execute(*[INSERT] * 30)
+        db.close()
+        self.sync(primary)
+        return old
+
+    def assert_refused_until_restart(self, primary, rows):
+        self.assertRaises(sqlite3.Error, count, primary.path("app.db"))
+        wait_until(lambda: "another program has" in self.sluice("status", "--url", primary.url)[0], 30, "the status names the cause")
+        primary.kill()
+        primary.start()
+        self.assert_backup_equals(primary, rows)
+
+    def test_old_wal_beside_an_idle_database(self):
+        primary = self.backed_up()
+        old = self.old_wal(primary)
+        with as_root():
+            shutil.copyfile(old, backing(primary) + "-wal")
+        self.assert_refused_until_restart(primary, 150)
+
+    def test_old_wal_over_a_leftover_one(self):
+        primary = self.backed_up()
+        old = self.old_wal(primary)
+        db = self.connection_process(primary.path("app.db"))
+        db.execute(INSERT)
+        db.kill()
+        self.sync(primary)
+        with as_root():
+            shutil.copyfile(old, backing(primary) + "-wal")
+        self.assert_refused_until_restart(primary, 151)
+
+    def test_old_wal_over_one_in_use(self):
+        primary = self.backed_up()
+        old = self.old_wal(primary)
+        db = self.connection_process(primary.path("app.db"))
+        db.execute(INSERT)
+        self.sync(primary)
+        with as_root(), open(old, "rb") as source, open(backing(primary) + "-wal", "r+b") as wal:
+            wal.write(source.read())
+        self.assertIn("another program has", self.sluice("db", "check", "--url", primary.url, "app.db", code=1)[1])
+        db.kill()
+        self.assert_refused_until_restart(primary, 151)
+
+    def test_damaged_frame(self):
+        primary = self.backed_up()
+        self.busy_database(primary).kill()
+        self.sync(primary)
+        with as_root(), open(backing(primary) + "-wal", "r+b") as wal:
+            wal.seek(20000)
+            wal.write(b"damage")
+        self.assert_refused_until_restart(primary, 120)
+
+    def test_new_time_of_a_leftover_wal_is_harmless(self):
+        primary = self.backed_up()
+        self.busy_database(primary).kill()
+        self.sync(primary)
+        with as_root():
+            os.utime(backing(primary) + "-wal", (1, 1))
+        self.assert_backup_equals(primary, 120)
+
     def test_new_time_is_harmless(self):
         primary = self.backed_up()
         db = self.busy_database(primary)
@@ -248,6 +312,57 @@ class ProgramsWithoutLocks(BackingCase):
             file.write(bytes(4096))
         wait_until(lambda: "repair" in replica.log_tail(), 30, replica.log_tail)
         wait_until(lambda: b'"ok":true' in replica.verify("app.db"), 30, "the replica has fetched the page")
+
+    def check_replica_serves_no_other_rows(self, damage):
+        primary, replica = self.pair()
+        shutil.copyfile(self.database_file("outside.db", 1000), primary.path("app.db"))
+        settled_position(primary, replica, "app.db")
+        expected = dump(primary.path("app.db"))
+        with as_root():
+            shutil.copyfile(backing(replica), changed := os.path.join(self.root, "changed.db"))
+            run_outside(changed, "UPDATE t SET text = replace(text, 'x', 'y') || '!' WHERE rowid = 500")
+        damage(replica, changed)
+
+        def is_served():
+            try:
+                rows = dump(replica.path("app.db"))
+            except sqlite3.Error:
+                return False
+            self.assertTrue(rows == expected)
+            return True
+        wait_until(is_served, 30, replica.log_tail)
+
+    def test_replica_with_an_overwritten_file(self):
+        @as_root()
+        def overwrite(replica, changed):
+            with open(changed, "rb") as source, open(backing(replica), "r+b") as file:
+                file.write(source.read())
+        self.check_replica_serves_no_other_rows(overwrite)
+
+    def test_replica_with_a_replaced_file(self):
+        self.check_replica_serves_no_other_rows(as_root()(lambda replica, changed: os.rename(changed, backing(replica))))
+
+    def test_replica_with_a_file_that_changed_while_it_was_stopped(self):
+        def overwrite(replica, changed):
+            replica.stop()
+            with as_root(), open(changed, "rb") as source, open(backing(replica), "r+b") as file:
+                size = os.fstat(file.fileno()).st_size
+                file.seek(source.seek(4096))
+                file.write(source.read(size - 4096))
+            replica.start()
+        self.check_replica_serves_no_other_rows(overwrite)
+
+    def test_status_shows_what_a_check_has_found(self):
+        primary = self.node("primary")
+        add_rows(primary.path("app.db"), 1000, journal_mode="delete")
+        with as_root():
+            before = os.stat(backing(primary))
+            with open(backing(primary), "r+b") as file:
+                file.seek(2 * 4096)
+                file.write(b"damage")
+            os.utime(backing(primary), ns=(before.st_atime_ns, before.st_mtime_ns))  # like a failing disk
+        self.sluice("db", "check", "--url", primary.url, "app.db", code=1)
+        self.assertIn("found 1 damaged", self.sluice("status", "--url", primary.url)[0])
 
     def test_own_writes_need_no_comparison(self):
         primary, replica = self.elected_pair(FORWARD)

@@ -101,6 +101,7 @@ class Deltas(ClusterCase):
         replica.stop()
         with as_root(), open(os.path.join(replica.data, "fs", "app.db"), "r+b") as file:
             os.pwrite(file.fileno(), bytes(200), file.read().index(content))
+            os.utime(os.path.join(replica.data, "files-stopped"))  # a failing disk leaves no later time
         replica.start()
         db.execute("UPDATE t SET n = 1 WHERE id = ?", (ROWS,))  # a stream can begin with a whole change set
         settled_position(primary, replica, "app.db")

@@ -98,7 +98,7 @@ TEST(Overview, ErrorsOfAnyNodeComeBeforeWarnings) {
   const ClusterStatus status = overview(own, {answer(other), silence(3)});
   EXPECT_THAT(
       messages(status.problems),
-      ElementsAre("node2: a.db is STOPPED: fsync failed", "node2: b.db: the last scrub found 2 damaged pages",
+      ElementsAre("node2: a.db is STOPPED: fsync failed", "node2: b.db: the last check found 2 damaged pages",
                   "node3: the node is unreachable: refused", StartsWith("node1: the node's certificate")));
   EXPECT_THAT(status.problems[2].remedy, HasSubstr("sluice cluster forget 0000000000000003"));
 }
