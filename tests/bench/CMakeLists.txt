@@ -1,8 +1,8 @@
 add_compile_options($<$<CONFIG:Release>:-O2>)
 # The benchmark (docs/internals/benchmarks.md): a worker process in C++, an orchestrator in Python.
-add_executable(bench_worker worker/main.cc worker/worker.cc worker/processes.cc worker/writes.cc worker/reads.cc
-               worker/concurrent.cc)
+               worker/concurrent.cc worker/requests.cc)
 target_link_libraries(bench_worker PRIVATE PkgConfig::SQLITE3 Threads::Threads)
+target_link_libraries(bench_web_app PRIVATE PkgConfig::SQLITE3 Threads::Threads)
 
 # These runs check that the benchmarks work and read back correct data. They do not check speed.
 sluice_command_test(bench.quick FULL SERIAL
@@ -23,8 +23,8 @@ sluice_command_test(bench.files FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/files" --size 16 --tree 200 --many 500 --rounds 1 --binary $<TARGET_FILE:sluice>)
 pkg_check_modules(LIBPQ QUIET IMPORTED_TARGET libpq)  # from deploy/setup --full
 if(LIBPQ_FOUND)
-  add_executable(bench_web_app web_app.cc)
-  target_link_libraries(bench_web_app PRIVATE PkgConfig::SQLITE3 PkgConfig::LIBPQ Threads::Threads)
+  target_compile_definitions(bench_web_app PRIVATE HAVE_LIBPQ)
+  target_link_libraries(bench_web_app PRIVATE PkgConfig::LIBPQ)
   sluice_command_test(bench.web FULL SERIAL
     COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/web" --seconds 1 --rounds 1 --binary $<TARGET_FILE:sluice> --app $<TARGET_FILE:bench_web_app>)
 endif()

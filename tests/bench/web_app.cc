@@ -6,8 +6,8 @@
 //
 // A GET reads one row, and a POST inserts one. With SQLite, it does what the usual guides advise: WAL,
 // synchronous=NORMAL, one connection that writes, and others that read. `POST /full` uses synchronous=FULL.
+// The mode `postgres` exists only in a build with libpq.
 #include <arpa/inet.h>
-#include <libpq-fe.h>
 #include <netinet/tcp.h>
 #include <sqlite3.h>
 #include <unistd.h>
@@ -24,6 +24,10 @@
 #include <random>
 #include <string>
 #include <thread>
+
+#ifdef HAVE_LIBPQ
+#include <libpq-fe.h>
+#endif
 
 namespace {
 
@@ -118,6 +122,7 @@ class SqliteSession final : public Session {
   SqliteWriter& writer_;
 };
 
+#ifdef HAVE_LIBPQ
 class PostgresSession final : public Session {
  public:
   explicit PostgresSession(const std::string& address) : db_(PQconnectdb(address.c_str())) {
@@ -139,6 +144,7 @@ class PostgresSession final : public Session {
 
   PGconn* db_;
 };
+#endif
 
 /// Keeps the sessions of clients that have left, as a framework's pool does.
 class SessionPool {
@@ -274,7 +280,11 @@ int main(int argc, char** argv) {
   const auto writer = mode == "sqlite" ? std::make_unique<SqliteWriter>(database) : nullptr;
   SessionPool pool([&]() -> std::unique_ptr<Session> {
     if (writer != nullptr) return std::make_unique<SqliteSession>(database, *writer);
+#ifdef HAVE_LIBPQ
     return std::make_unique<PostgresSession>(database);
+#else
+    die("this build lacks libpq; run deploy/setup --full");
+#endif
   });
   accept_forever(address_of("127.0.0.1", argv[2]), [&](int client) { serve_client(client, pool); });
 }

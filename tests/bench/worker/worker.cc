@@ -18,6 +18,8 @@ namespace {
 
 constexpr int kBusyTimeoutMs = 10'000;
 
+std::uint64_t text_seed = 0;
+
 std::string read_line() {
   std::string line;
   char c = 0;
@@ -49,7 +51,7 @@ std::string make_text(std::size_t size) {
       "updated", "2026-11-20", "12:31:07", "Berlin",  "Paris",   "Toronto", "null",      "true",
       "false",   "email",      "example",  "session", "request", "404",     "200",       "cache",
       "user_id", "total",      "currency", "EUR",     "USD",     "note",    "delivered", "warehouse"};
-  Random random(42);
+  Random random(text_seed);
   std::string text;
   text.reserve(size + 16);
   while (text.size() < size) {
@@ -252,6 +254,10 @@ std::uint64_t Random::next() {
   z = (z ^ (z >> 30)) * 0xbf58476d1ce4e5b9u;
   z = (z ^ (z >> 27)) * 0x94d049bb133111ebu;
   return z ^ (z >> 31);
+}
+
+void seed_text(std::uint64_t seed) {
+  text_seed = seed;
 }
 
 std::string_view body_of(std::int64_t id, std::size_t size) {

@@ -108,6 +108,8 @@ class Statement {
 constexpr const char* kCreateTable =
     "create table if not exists t(id integer primary key, body text not null)";
 std::string_view body_of(std::int64_t id, std::size_t size);
+/// Selects the text that body_of() draws from. Call it before the first body_of().
+void seed_text(std::uint64_t seed);
 
 /// splitmix64.
 class Random {
@@ -128,5 +130,6 @@ void run_read(const Arguments& arguments);
 void run_open_close(const Arguments& arguments);
 void run_mixed(const Arguments& arguments);
 void run_visibility(const Arguments& arguments);
+void run_requests(const Arguments& arguments);
 
 }  // namespace sluice::bench
