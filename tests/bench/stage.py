@@ -106,6 +106,12 @@ class Worker:
         return sum(process_cpu_seconds(one) for one in [pid] + helpers)
 
 
+def seconds_of(function, *arguments):
+    began = time.monotonic()
+    function(*arguments)
+    return time.monotonic() - began
+
+
 def process_cpu_seconds(pid):
     try:
         with open(f"/proc/{pid}/stat", encoding="ascii") as file:
