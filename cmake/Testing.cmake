@@ -1,5 +1,5 @@
 # Functions that register tests with CTest. Every test runs through tests/support/isolate.
-# A FULL test gets the label ${SLUICE_PART}, which names its part of tests/run --full. The gate runs the tests without a label.
+# A FULL test gets the label ${SLUICE_PART}, by which tests/runner/parts.py selects it. The gate runs the tests without a label.
 include(GoogleTest)
 set(SLUICE_PYTHON /opt/sluice-tests/python/bin/python3)  # see tests/support/install_python
 set(SLUICE_LAUNCHER "${CMAKE_SOURCE_DIR}/tests/support/isolate")
@@ -39,7 +39,7 @@ endfunction()
 
 # sluice_command_test(NAME [FULL] [CPU_BOUND] [SERIAL] [TIMEOUT seconds] [EXPECT regex] [ENV name=value...] COMMAND words...)
 # Registers a command as a test.
-#   FULL       only tests/run --full runs it
+#   FULL       the gate does not run it
 #   CPU_BOUND  it keeps a core busy
 #   SERIAL     no other test runs beside it
 #   EXPECT     it passes if its output matches, whatever its exit status; a failed setup must not print that

@@ -7,10 +7,6 @@ on:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
-    inputs:
-      release:
-        description: Test for a release, as tests/run --release does
-        type: boolean
 
 permissions:
   contents: read
@@ -37,36 +33,41 @@ jobs:
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
       - run: tests/run
 
-  full:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    strategy:
-      fail-fast: false
-      matrix:
-        part: [gate, slow, faults, seeds, compat, lint, site, asan, tsan, fuzz, debian13, models, arm64, deploy, kernel]
+  verdict:
+    if: github.event_name != 'pull_request'
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 100
     container:
       image: debian:12
       options: --privileged --init --volume /tmp
-    env:
-      PART: ${{ matrix.part }}
-      XDG_CACHE_HOME: /var/cache/tests
     steps:
-      # The tests of upgrades build the previous release from the history. Without git, the checkout would have none.
       - run: apt-get update && apt-get install -y --no-install-recommends git ca-certificates && git config --system safe.directory '*'
       - uses: actions/checkout@v4
         with: {fetch-depth: 0}
       - uses: mamba-org/setup-micromamba@v2
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
-      # Restore earlier results, so that these three parts run only if their inputs have changed.
-      # The others run every night.
-      - if: contains(fromJSON('["models", "arm64", "deploy"]'), matrix.part)
-        uses: actions/cache@v4
-        with:
-          path: /var/cache/tests/sluice/test-results
-          key: results-${{ matrix.part }}-${{ github.run_id }}
-          restore-keys: results-${{ matrix.part }}-
-      - run: tests/run --only "$PART" ${{ inputs.release && '--release' || '' }}
+      - run: tests/run --full
+
+  nightly:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [slower, all-faults, compat, lint, site, all-asan, tsan, fuzz, debian13, models, arm64, deploy, kernel]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    container:
+      image: debian:12
+      options: --privileged --init --volume /tmp
+    env:
+      PART: ${{ matrix.part }}
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends git ca-certificates && git config --system safe.directory '*'
+      - uses: actions/checkout@v4
+        with: {fetch-depth: 0}
+      - uses: mamba-org/setup-micromamba@v2
+        with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
+      - run: tests/run --nightly "$PART"
 
   fresh-seeds:
     if: github.event_name == 'schedule'

@@ -14,7 +14,7 @@ def databases(node):
 
 class CompatCase(ClusterCase):
     def setUp(self):
-        self.assertTrue(os.path.isdir(PREFIX), "the drivers are not installed; run deploy/setup --full")
+        self.assertTrue(os.path.isdir(PREFIX), "the drivers are not installed; run deploy/setup --nightly")
         super().setUp()
 
     def assert_same_databases(self, primary, replica):

@@ -6,6 +6,7 @@ import os
 import re
 import signal
 import subprocess
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,7 +21,7 @@ RESULT = re.compile(r" *\d+/\d+ +Test +#(?P<number>\d+): (?P<name>\S+) \.* *(?:\
 class Test:
     number: int  # CTest counts from 1
     name: str
-    definition: str  # the name, command and properties, without the path of the checkout
+    command: str
     cases: tuple  # the Python cases that it runs
 
     def matches(self, regex):
@@ -32,16 +33,17 @@ def command(part, *options):
 
 
 def list_tests(part):
-    """Returns the tests of the part, which must be built. Raises CalledProcessError if CTest fails."""
+    """Returns the tests of the part, which must be built. Raises CalledProcessError if CTest fails, and exits if the part names an unknown test."""
     output = subprocess.run(command(part, "--show-only=json-v1"), stdout=subprocess.PIPE, text=True, check=True).stdout
     tests = []
     for number, entry in enumerate(json.loads(output[output.index("{"):])["tests"], start=1):
         properties = {item["name"]: item["value"] for item in entry.get("properties", [])}
-        labels = properties.pop("LABELS", None) or ["gate"]
-        if part.label in (None, *labels) and not (part.excluded and re.search(part.excluded, entry["name"])):
-            definition = json.dumps([entry["name"], entry.get("command"), properties], sort_keys=True)
-            cases = tuple(word for word in entry.get("command", []) if "_test." in word and "/" not in word)
-            tests.append(Test(number, entry["name"], definition.replace(os.getcwd(), ""), cases))
+        labels, name, words = properties.get("LABELS") or ["gate"], entry["name"], entry.get("command", [])
+        is_included = not part.included or any(re.fullmatch(regex, name) for regex in part.included)
+        if is_included and (not part.labels or set(labels) & set(part.labels)) and not (part.excluded and re.search(part.excluded, name)):
+            tests.append(Test(number, name, " ".join(words), tuple(word for word in words if re.fullmatch(r"\w+_test(\.[\w.]+)?", word))))
+    if unknown := [regex for regex in part.included if not any(re.fullmatch(regex, test.name) for test in tests)]:
+        sys.exit(f"run: the part {part.name} names the test {unknown[0]}, which does not exist")
     return tests
 
 

@@ -7,27 +7,27 @@ import sys
 import tempfile
 import time
 import unittest
-import unittest.mock
 from pathlib import Path
 
-from parts import PARTS
+from parts import NIGHTLY, VERDICT
 
 TOP = Path(__file__).resolve().parents[2]
 
 # Replaces the real parts.
 PROGRAM = """
-import sys, main
-from parts import CODE, Part
-main.PARTS = (Part("quick", (CODE, "tests/"), ("true",), "build", "quick"),
-              Part("script", ("script",), ("echo script >>build/ran", "test ! -e build/script_fails")),
-              Part("rare", ("rare",), ("true",), "build", "rare", ignores_code_until_release=True))
+import os, sys, main
+from parts import Part
+main.VERDICT = (Part("build", ("echo build >>build/ran", "test ! -e build/build_fails")),
+                Part("quick", (), "build", ("quick",), minutes=float(os.environ.get("MINUTES", 10))),
+                Part("sample", (), "build", included=(os.environ.get("SAMPLE", "rare"),)))
+main.NIGHTLY = (Part("script", ("echo script >>build/ran", "false")), Part("rare", (), "build", ("rare",)))
 main.DISTRIBUTION_CHECK = "true"
 sys.exit(main.main())
 """
 
 TESTS = """
 foreach(name first_test second_test third_test)
-  add_test(${name} sh -c "echo ${name} >>ran; test ! -e ${name}.sh || . ./${name}.sh" unittest)
+  add_test(${name} sh -c "echo ${name} >>ran; test ! -e ${name}.sh || . ./${name}.sh" ${name})
   set_tests_properties(${name} PROPERTIES LABELS quick RUN_SERIAL TRUE SKIP_RETURN_CODE 77)
 endforeach()
 set_tests_properties(first_test PROPERTIES COST 3000)  # CTest starts with the highest cost
@@ -44,18 +44,16 @@ class Runner(unittest.TestCase):
     def setUp(self):
         self.top = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="sluice-runner-")))
         self.write("build/CTestTestfile.cmake", TESTS)
-        self.write("tests/first_test.py", "")
-        self.write("tests/second_test.py", "from first_test import helper")
-        self.write("tests/third_test.py", "")
+        self.write("docs/internals/guarantee-tests.md", "| Nothing is lost. | `tests/rare_test.py`, `tests/first_test.py` |\n")
 
     def write(self, path, text):
-        (self.top / path).parent.mkdir(exist_ok=True)
+        (self.top / path).parent.mkdir(parents=True, exist_ok=True)
         (self.top / path).write_text(text)
 
-    def start(self, *options):
+    def start(self, *options, **variables):
         self.write("build/ran", "")
         return subprocess.Popen([sys.executable, "-c", PROGRAM, *options], cwd=self.top, stdout=subprocess.PIPE, text=True,
-                                env={**os.environ, "XDG_CACHE_HOME": str(self.top / ".cache")})
+                                env={**os.environ, **variables})
 
     def finish(self, process, ran, status):
         """Checks what has run and the exit status. Returns the summary."""
@@ -63,34 +61,36 @@ class Runner(unittest.TestCase):
         self.assertEqual(((self.top / "build/ran").read_text().split(), process.returncode), (ran, status), output)
         return output.partition("run: summary")[2]
 
-    def expect(self, options, ran, status=0):
-        return self.finish(self.start(*options.split()), ran, status)
+    def expect(self, options, ran, status=0, **variables):
+        return self.finish(self.start(*options.split(), **variables), ran, status)
 
-    def test_only_changed_inputs_make_a_test_run_again(self):
-        self.assertIn("all parts have passed", self.expect("--full", [*QUICK, "script", "rare", "rare_test"]))
-        self.write("page.md", "no input")
-        self.expect("--release", [])
-        self.write("tests/first_test.py", "changed")
-        self.expect("--full", ["first_test", "second_test"])
-        self.write("new_folder/code.cc", "")
-        self.expect("--full", QUICK)
-        self.write("rare/rare_test.py", "changed")
-        self.expect("--full", ["rare_test"])
-        self.expect("--release", ["rare"])
-        self.expect("--only quick --again -R third", ["third_test"])
-        with unittest.mock.patch.dict(os.environ, SLUICE_SEED="7"):
-            self.expect("--only quick", QUICK)
+    def test_options_select_parts_and_tests(self):
+        self.assertIn("these parts have passed", self.expect("--full", ["build", *QUICK, "rare"]))
+        self.expect("--full quick -R third", ["build", "third_test"])
+        self.expect("--full -R no_such_test", ["build"], status=1)
+        self.expect("--nightly rare", ["rare", "rare_test"])
+        self.expect("--release", [], status=2)
 
-    def test_failed_and_skipped_tests_are_listed_and_run_again(self):
-        self.write("build/first_test.sh", "exit 1")
-        self.write("build/second_test.sh", "exit 77")
-        self.write("build/script_fails", "")
-        summary = self.expect("--only quick script", [*QUICK, "script"], status=1)
-        for text in "failed: first_test", "lacks something: second_test", "left for a complete run: quick script rare":
-            self.assertIn(text, summary)
-        self.write("build/first_test.sh", "")
-        self.assertIn("find out why: first_test", self.expect("--only quick", ["first_test", "second_test"], status=1))
-        self.expect("--full -R no_such_test", [], status=1)
+    def test_failure_stops_the_later_parts_only_if_it_is_the_build(self):
+        self.assertIn("NOT PASSED: script\n", self.expect("--nightly", ["script", "rare", "rare_test"], status=1))
+        self.write("build/build_fails", "")
+        self.assertIn("NOT PASSED: build quick sample", self.expect("--full", ["build"], status=1))
+
+    def test_failed_and_skipped_tests_fail_the_verdict(self):
+        for script, text in ("exit 1", "failed: first_test"), ("exit 77", "lacks something: first_test"):
+            self.write("build/first_test.sh", script)
+            self.assertIn(text, self.expect("--full", ["build", *QUICK, "rare"], status=1))
+
+    def test_part_is_stopped_at_its_budget(self):
+        self.write("build/first_test.sh", "exec sleep 600")
+        summary = self.expect("--full", ["build", "first_test", "rare"], status=1, MINUTES="0.1")
+        self.assertIn("OVER BUDGET", summary)
+        self.assertIn("not run: third_test", summary)
+
+    def test_verdict_loses_no_test_unnoticed(self):
+        self.expect("--full sample", ["build"], status=1, SAMPLE="renamed")
+        self.write("docs/internals/guarantee-tests.md", "| Nothing is lost. | `tests/rare_test.py` |\n")
+        self.assertIn("no test of this guarantee: Nothing is lost.", self.expect("--full", ["build", *QUICK, "rare"], status=1))
 
     def test_failure_with_a_fresh_seed_becomes_a_fixed_seed(self):
         self.write("build/release/CTestTestfile.cmake", """
@@ -108,7 +108,7 @@ class Runner(unittest.TestCase):
         self.assertTrue(passes("run_fixed_seeds()"))
         self.assertEqual((self.top / "build/release/seeds").read_text().split(), [seed] * 3)
 
-    def test_interrupted_run_stops_its_test_and_resumes(self):
+    def test_interrupted_run_stops_its_test(self):
         self.write("build/second_test.sh", "echo $$ >pid; exec sleep 600")
         process = self.start("--full")
         self.addCleanup(process.kill)
@@ -117,18 +117,9 @@ class Runner(unittest.TestCase):
         pid = self.top / "build/pid"
         self.wait_until(lambda: pid.exists() and pid.read_text())
         process.send_signal(signal.SIGTERM)
-        self.assertIn("not run: third_test", self.finish(process, QUICK[:2], 130))
+        self.assertIn("not run: third_test", self.finish(process, ["build", *QUICK[:2]], 130))
         command_line = Path("/proc", pid.read_text().strip(), "cmdline")
         self.wait_until(lambda: subprocess.run(["grep", "-qs", "sleep", command_line], check=False).returncode)
-        self.write("build/second_test.sh", "")
-        self.expect("--only quick", QUICK[1:])
-
-    def test_results_do_not_count_if_an_input_changes_during_the_run(self):
-        self.write("build/third_test.sh", "touch ../tests/new")
-        self.expect("--only quick", QUICK, status=1)
-        (self.top / "tests/new").unlink()
-        self.write("build/third_test.sh", "")
-        self.expect("--only quick", QUICK)
 
     def wait_until(self, condition):
         deadline = time.monotonic() + 60
@@ -138,13 +129,11 @@ class Runner(unittest.TestCase):
 
 
 class RealParts(unittest.TestCase):
-    def test_inputs_exist(self):
-        """A renamed input would silently stop counting."""
-        for part in PARTS:
-            for path in part.inputs:
-                self.assertTrue(path.startswith("<") or (TOP / path).exists(), f"{part.name}: {path}")
+    def test_budgets_add_up_to_75_minutes(self):
+        self.assertLessEqual(sum(part.minutes for part in VERDICT), 75)
 
     def test_help_workflow_and_guide_name_every_part(self):
-        for path in "tests/run", ".github/workflows/test.yml", "docs/internals/testing.md":
-            for part in PARTS:
+        everything = VERDICT + NIGHTLY
+        for path, parts in ("tests/run", everything), (".github/workflows/test.yml", NIGHTLY), ("docs/internals/testing.md", everything):
+            for part in parts:
                 self.assertRegex((TOP / path).read_text(encoding="utf-8"), rf"[ \[`]{part.name}[,\]`\n]", path)

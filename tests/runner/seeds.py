@@ -12,7 +12,7 @@ from parts import Part
 FIXED_SEEDS = Path("tests/fixed_seeds")
 # A test that reads SLUICE_SEED says so in its name.
 SEEDED = "seeded|ManySeeds"
-ALL_TESTS = Part("seeds", (), (), "build/release")
+ALL_TESTS = Part("seeds", build="build/release")
 
 
 def run_with_seed(tests, seed):

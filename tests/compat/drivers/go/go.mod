@@ -1,6 +1,6 @@
 module client
 
-go 1.26.8
+go 1.27.5
 
 require (
 	github.com/mattn/go-sqlite3 v1.14.55
