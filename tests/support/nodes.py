@@ -290,14 +290,16 @@ class Node:
         """Returns the worker's pid, or None during a restart."""
         return child_of(self.process.pid, "mount")
 
-    def kill_worker(self, number=signal.SIGKILL):
-        """Signals the worker and returns its pid, or None if no worker is running."""
+    def kill_worker(self, number=signal.SIGKILL, waits=True):
+        """Signals the worker and returns its pid, or None if no worker is running. After SIGKILL, the worker has ended on return."""
         pid = self.worker()
         if pid is not None:
             try:
                 os.kill(pid, number)
             except ProcessLookupError:
                 return None
+            if number == signal.SIGKILL and waits and not has_exited(pid, 30):
+                raise TestFailure(f"{self.name}: the worker {pid} survives SIGKILL")
         return pid
 
     def suspend(self):
@@ -343,7 +345,8 @@ class Node:
             except subprocess.TimeoutExpired as late:
                 raise TestFailure(f"{self.name} (pid {self.process.pid}) survives SIGKILL") from late
             # Its command line goes before its locks and ports do.
-            wait_until(lambda: not worker or has_exited(worker), 30, f"{self.name}: the worker ends")
+            if worker and not has_exited(worker, 30):
+                raise TestFailure(f"{self.name}: the worker {worker} outlives its supervisor")
         wait_until(lambda: not self.kill_orphans(), 30, f"{self.name}: the workers end")
 
     def kill_orphans(self):
@@ -540,8 +543,8 @@ def pidfd_open(pid):
     return handle
 
 
-def has_exited(pid):
-    """True once all threads of the process have ended, even if no process has reaped it."""
+def has_exited(pid, seconds=0):
+    """True once all threads of the process have ended, even if no process has reaped it. Waits for that for up to `seconds`."""
     try:
         handle = pidfd_open(pid)
     except ProcessLookupError:
@@ -549,7 +552,7 @@ def has_exited(pid):
     try:
         poll = select.poll()
         poll.register(handle, select.POLLIN)
-        return bool(poll.poll(0))
+        return bool(poll.poll(1000 * seconds))
     finally:
         os.close(handle)
 
