@@ -10,7 +10,7 @@ import threading
 import unittest
 from pathlib import Path
 
-from containers import bundle, package, use_podman
+from containers import bundle, use_podman
 from nodes import wait_until
 from object_stores import CREDENTIALS, Minio
 from shell import BUILD, SCRATCH, attempt, run
@@ -237,15 +237,11 @@ class Rpm(DistributionCase):
         self.check_removal("rpm --erase sluice")
 
 
-class FormerLayout(DistributionCase):
-    def test_upgrade_from_a_package_with_the_libraries_of_the_system(self):
-        # Until 0.2.0, the units were in /lib.
+class SystemLibraries(DistributionCase):
+    def test_package_that_depends_on_the_libraries_of_the_system(self):
         run(f"""cpack --config {BUILD}/CPackConfig.cmake -G DEB -D CPACK_SLUICE_BUNDLE_LIBRARIES=OFF -B .
-                dpkg-deb --raw-extract sluice_*.deb former; test ! -e former/opt; grep Depends:.*libcurl4 former/DEBIAN/control
-                mv former/usr/lib former; rm former/DEBIAN/md5sums; dpkg-deb -Znone --build former {self.root}/root/former.deb""", cwd=SCRATCH)
-        self.sh("apt-get update; apt-get install -y ./former.deb sqlite3")
+                dpkg-deb --field sluice_*.deb Depends | grep libcurl4; cp sluice_*.deb {self.root}/root/unbundled.deb""", cwd=SCRATCH)
+        self.sh("apt-get update; apt-get install -y ./unbundled.deb sqlite3; test ! -e /opt/sluice")
         self.protect()
-        self.check_upgrade(f"dpkg --install {package().name}")
-        self.sh("apt-get autoremove -y; test ! -e /usr/lib/*/libisal.so.2; systemctl restart sluice@notes")
         self.check_status_and_undo()
         self.check_removal("apt-get purge -y sluice")

@@ -383,6 +383,33 @@ class Command(ProtectCase):
         self.assertEqual(self.sh("sqlite3 /srv/shop/app.db 'SELECT * FROM t'"), "42")
 
 
+class Unit(ProtectCase):
+    def test_upgrade_reload_and_invalid_configuration(self):
+        self.sh(IDLE.format("/var/lib/idle") + f"\nsluice protect /var/lib/idle --service idle --backup {self.backup('idle')}")
+        processes = "systemctl show --value --property MainPID idle sluice@idle"
+        before = self.sh(processes)
+        self.sh(code_blocks("operations.md", "Upgrade")[0])
+        worker = json.loads(self.sh("sluice status --json idle"))["process"]
+        self.assertEqual(self.sh(f"readlink /proc/{worker}/exe"), "/usr/bin/sluice")  # without " (deleted)"
+        self.sh("systemctl reload sluice@idle")
+        self.wait_for("sluice status", "No problems")
+        self.assertEqual(self.sh(processes), before)
+
+        self.sh("systemctl stop sluice@idle; echo 'unknown-key: 1' >>/etc/sluice/idle/sluice.yml")
+        self.refused("timeout 30 systemctl start sluice@idle")
+        self.wait_for("journalctl --no-pager --unit sluice@idle", "unknown-key")
+
+    def test_package_is_refused_until_the_unit_without_a_name_is_the_administrators(self):
+        self.sh("""printf '[Service]\\nExecStart=sleep infinity\\n[Install]\\nWantedBy=multi-user.target\\n' >/usr/lib/systemd/system/sluice.service
+                   systemctl enable --now sluice""")
+        process = self.sh("systemctl show --value --property MainPID sluice")
+        steps = re.findall(r"(?m)^  ((?:cp|systemctl reenable) .*)", self.refused("dpkg --install sluice_*.deb"))
+        self.sh("\n".join([*steps, "dpkg --install sluice_*.deb", "rm /usr/lib/systemd/system/sluice.service"]))
+        self.assertEqual(self.sh("systemctl show --value --property MainPID sluice"), process)
+        self.reboot()
+        self.wait_for("systemctl is-active sluice", "^active")
+
+
 class Inputs(ProtectCase):
     def test_variables_keys_and_paths_arrive_as_they_are(self):
         self.sh("install -d -o www-data -g www-data /srv/shop; mkdir -p /var/backups/shop")

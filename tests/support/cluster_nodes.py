@@ -99,7 +99,7 @@ class ClusterNode(Node):
     @as_root()
     def export_diverged(self, database, identifier, target):
         """Exports this node's former copy of the database, including its diverged commits."""
-        command = [self.binary, "diverged", "export", "--url", self.url, "--force", database, identifier, target]
+        command = [self.binary, "repair", "diverged", "export", "--url", self.url, "--force", database, identifier, target]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
         if done.returncode != 0:
             raise TestFailure(f"{self.name}: {' '.join(command[1:])}: {done.stderr}")

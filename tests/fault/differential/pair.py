@@ -52,7 +52,7 @@ class Pair:
     def _establish_roles(self):
         self._wait_ready()
         if self.primary.status()["role"] != "primary":
-            self.command(self.primary, "promote")
+            self.command(self.primary, "cluster promote")
             wait_until(lambda: self.replica.status()["role"] == "replica", 30, "the old primary becomes a replica")
             self._wait_ready()
 
@@ -65,7 +65,7 @@ class Pair:
         """Runs `sluice NAME`. Raises TestFailure if it fails or hangs."""
         what = f"sluice {name} {' '.join(arguments)} on {node.name}"
         try:
-            subprocess.run([node.binary, name, "--url", node.url, *arguments], capture_output=True, text=True,
+            subprocess.run([node.binary, *name.split(), "--url", node.url, *arguments], capture_output=True, text=True,
                            timeout=30 * PATIENCE, check=True)
         except subprocess.TimeoutExpired:
             raise TestFailure(f"{what} hangs") from None

@@ -231,9 +231,9 @@ class Cluster:
         return None if done.returncode == 0 else f"sluice {' '.join(arguments)}: {done.stderr.strip() or done.stdout.strip()}"
 
     def issue_certificates(self):
-        run(self.binary, "cert", self.certificates, *(member.host for member in self.members))
+        run(self.binary, "cluster", "cert", self.certificates, *(member.host for member in self.members))
         for edge in self.machines[self.member_count:]:
-            run(self.binary, "cert", self.certificates, edge.host, "--name", "edge", "--role", "replica",
+            run(self.binary, "cluster", "cert", self.certificates, edge.host, "--name", "edge", "--role", "replica",
                 "--databases", self.edge_patterns())
         os.environ.update(SLUICE_TLS_CA=f"{self.certificates}/ca.pem", SLUICE_TLS_CERT=f"{self.certificates}/node.pem",
                           SLUICE_TLS_KEY=f"{self.certificates}/node.key")

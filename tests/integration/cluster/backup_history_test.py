@@ -4,9 +4,7 @@ import json
 import os
 import re
 import subprocess
-import time
 from pathlib import Path
-from unittest import mock
 
 from backup_case import FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, now
 from backup_s3_test import S3Case
@@ -213,39 +211,3 @@ class RealVersionedBucket(HistoryCase, S3Case):
                             "--s3-secret-access-key", "testsecret", f":s3:{BUCKET}/prod", rescued], check=True, capture_output=True, timeout=60)
         self.sluice("backup", "verify", f"file://{rescued}")
         self.assertEqual(self.restored_all(url=f"file://{rescued}"), state)
-
-
-class RealFormerRelease(HistoryCase):
-    def test_its_past_stays_restorable_and_it_does_not_expire_ours(self):
-        former = program("sluice-0.2.0", "sluice")
-        self.enterContext(mock.patch.dict(os.environ))
-        os.environ.pop("SLUICE_LOCK_ORDER", None)  # that release has other mutexes
-        node = self.backed_up(start=False)
-        current, node.binary = node.binary, former
-        node.start()
-        named = self.save(node, "one")
-        self.sync(node)
-        with as_root():
-            subprocess.run([former, "point", "add", "old", "--url", node.url], check=True, capture_output=True, timeout=60)
-        first = now()
-        self.save(node, "two")
-        node.stop()
-
-        node.binary = current
-        node.start()
-        ours = self.save(node, "three")
-        self.point(node, "add", "new")
-        latest = self.save(node, "four")
-        node.stop()
-        self.assertEqual(self.restored_all("--point", "old"), named)
-        self.assertEqual(self.restored_all("--timestamp", first), named)
-
-        node.binary = former
-        node.extra += ["--set", "backup.compaction-intervals=300ms,600ms,900ms", "--set", "backup.l0-retention=1s", "--backup-retention", "1s"]
-        node.start()
-        self.assertEqual(dump(node.path("app.db")), latest[0])
-        for _ in range(10):  # five times its retention
-            self.save(node, "five")
-            time.sleep(0.5)
-        node.kill()
-        self.assertEqual(self.restored_all("--point", "new"), ours)

@@ -234,7 +234,7 @@ class Success(LossCase):
         self.sync(node)  # an upload that is still due would wait a minute for the lock below
         with contextlib.closing(connect(node.path("app.db"))) as db:
             db.executescript("PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=MEMORY; PRAGMA synchronous=OFF; DELETE FROM t")
-            for arguments in (["sync"], ["verify"], ["sync", "app.db"], ["verify", "app.db"]):
+            for arguments in (["flush"], ["verify"], ["flush", "app.db"], ["verify", "app.db"]):
                 output = self.sluice("backup", *arguments, "--url", node.url, code=1)[0]
                 self.assertIn("app.db: FAILED: the backup lacks its current content", output)
             self.sluice("backup", "flush", "--url", node.url, "other.db")

@@ -107,7 +107,7 @@ class OneMachine(VolumeCase):
         host = self.host("encrypting", f"backup.key-file: {self.root}/key\n")
         volume = host.attach()
         add(volume, "a")
-        host.command("point", "add", "first", "--instance", host.directory + "/data/mount")
+        host.command("backup", "point", "add", "first", "--instance", host.directory + "/data/mount")
         add(volume, "b")
         self.assert_has(host.attach("copy", **{"from": "data", "at": "first"}), "a")
 
@@ -151,7 +151,7 @@ class OneMachine(VolumeCase):
         two = self.host("two")
         old = self.one.attach()
         add(old, "a")
-        self.one.command("backup", "sync", "--url", "unix:" + glob.glob(self.one.directory + "/.*.sock")[0])
+        self.one.command("backup", "flush", "--url", "unix:" + glob.glob(self.one.directory + "/.*.sock")[0])
         self.assertRaisesRegex(Refusal, "one has the volume.*take-over data", two.attach)
         self.one.link.cut()
         with contextlib.closing(open_database(old)) as db:
@@ -187,7 +187,7 @@ class OneMachine(VolumeCase):
         volume = self.one.attach()
         add(volume, "a")
         self.assertRaisesRegex(Refusal, "a container is using it", self.one.call, "Remove", "data")
-        self.one.command("point", "add", "early", "-i", self.one.directory + "/data/mount")
+        self.one.command("backup", "point", "add", "early", "-i", self.one.directory + "/data/mount")
         then = datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="milliseconds")
         time.sleep(0.01)
         add(volume, "b")
@@ -325,7 +325,7 @@ class Tenants(VolumeCase):
             file.write(start)
             file.truncate(pages * 512)
         add(volume, "a")
-        self.one.command("backup", "sync", "-i", self.one.directory + "/data/mount")  # as an ordinary file
+        self.one.command("backup", "flush", "-i", self.one.directory + "/data/mount")  # as an ordinary file
         with contextlib.closing(sqlite3.connect(volume + "/big.db")) as db:
             db.execute("INSERT INTO t VALUES(1)")
             db.commit()

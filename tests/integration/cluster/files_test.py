@@ -467,7 +467,7 @@ class Order(FilesCase):
         primary.start()
         write(primary.path("later"), b"text")
         assert_content(primary, replica, "later", b"text")
-        self.assertNotIn("follow --force", replica.log_tail(100))
+        self.assertNotIn("rejoin --force", replica.log_tail(100))
 
     def check_close_on_a_former_primary(self, extra):
         primary, replica = self.elected_pair([*extra, "--sync", "quorum", "--write-wait", "3s"], ttl="3s")

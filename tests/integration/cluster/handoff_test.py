@@ -114,7 +114,7 @@ class Elected(HandoffCase):
 
     def test_primary_leads_again_after_a_failed_promotion(self):
         with concurrent.futures.ThreadPoolExecutor() as pool:
-            promotion = pool.submit(self.sluice, "promote", "--url", self.primary.url, self.replica.name, code=3)
+            promotion = pool.submit(self.sluice, "cluster", "promote", "--url", self.primary.url, self.replica.name, code=3)
             wait_until(lambda: "handing over" in self.primary.log_tail() or promotion.done(), 30, self.primary.log_tail)
             self.assertIn("handing over", self.primary.log_tail(), promotion.done() and promotion.result())
             self.replica.suspend()

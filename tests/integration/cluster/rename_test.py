@@ -249,7 +249,7 @@ class Failover(RenameCase):
             return True
 
         with concurrent.futures.ThreadPoolExecutor() as pool:
-            promotion = pool.submit(self.sluice, "promote", "--url", replica.url)
+            promotion = pool.submit(self.sluice, "cluster", "promote", "--url", replica.url)
             wait_until(lambda: all(is_locked(name) for name in connections if name != "busy.db"), 30, "the demotion takes the locks")
             for name in connections if close else []:
                 if name != "busy.db":
