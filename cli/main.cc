@@ -29,24 +29,13 @@ void bound_heap() {
   ::mallopt(M_TRIM_THRESHOLD, 8 << 20);  // keep small ones: reusing a trimmed page costs page faults
 }
 
-/// Rewrites the command names of version 0.2, which work until 1.0. LiteFS's commands need this too.
-void translate_former_names(std::vector<std::string>& arguments) {
-  const auto rename = [&arguments](const std::string& former, const std::string& present) {
-    const std::vector<std::string> before = split_list(former, " "), after = split_list(present, " ");
-    const auto [unmatched, rest] = std::ranges::mismatch(before, arguments);
-    if (unmatched == before.end())
-      arguments.insert(arguments.erase(arguments.begin(), rest), after.begin(), after.end());
-  };
-  for (const std::string name : {"init", "cert", "promote", "forget", "sync-mode", "run"})
-    rename(name, "cluster " + name);
-  for (const std::string name : {"import", "export", "branch"}) rename(name, "db " + name);
-  for (const std::string name : {"adopt", "diverged", "log"}) rename(name, "repair " + name);
-  rename("point", "backup point");
-  rename("verify", "db check");
-  rename("follow", "repair rejoin");
-  rename("backup sync", "backup flush");
-  rename("backup take-over", "repair backup");
-  rename("version", "--version");
+/// Puts LiteFS's commands into their groups, because the `exec` lines of a litefs.yml call them.
+void translate_litefs_command(std::vector<std::string>& arguments) {
+  if (arguments.empty()) return;
+  const std::string name = arguments.front();
+  if (name == "run") arguments.insert(arguments.begin(), "cluster");
+  if (name == "import" || name == "export") arguments.insert(arguments.begin(), "db");
+  if (name == "version") arguments.front() = "--version";
 }
 
 /// Removes "--" and the application's command after it, and returns that command. If the arguments take no
@@ -70,7 +59,7 @@ int run(int argc, char** argv) {
     arguments.erase(arguments.begin());
     arguments.insert(std::ranges::find(arguments, "--"), "--help");
   }
-  translate_former_names(arguments);
+  translate_litefs_command(arguments);
   const std::vector<std::string> application = take_application(arguments);
 
   CLI::App app("Sluice: a replicated file system for SQLite", "sluice");

@@ -208,15 +208,15 @@ class Help(ClusterCase):
         self.assertEqual(len(re.findall(r"(?m)^  --", self.sluice("mount", "--help")[0])), 14)
         self.assertRegex(self.sluice("mount", "--help-all")[0], r"\nCommits:\n  --replica-writes ")
 
-    def test_former_names_work_but_are_not_listed(self):
-        renamed = {"verify": "db check", "follow": "repair rejoin", "backup sync": "backup flush", "backup take-over": "repair backup",
-                   "point add": "backup point add", "diverged list": "repair diverged list", "log list": "repair log list", "adopt": "repair adopt",
-                   **{name: "db " + name for name in ("import", "export", "branch")},
-                   **{name: "cluster " + name for name in ("init", "cert", "promote", "forget", "sync-mode", "run")}}
-        listed = self.sluice("--help")[0] + self.sluice("backup", "--help")[0]
-        for former, present in renamed.items():
-            self.assertIn(f"Usage: sluice {present} [OPTIONS]", self.sluice(*former.split(), "--help")[0])
-            self.assertNotIn("sluice " + former, listed)
+    def test_former_names_are_unknown_commands(self):
+        for former in ("init", "cert", "promote", "forget", "sync-mode", "branch", "adopt", "diverged", "log", "point", "verify", "follow",
+                       "backup sync", "backup take-over"):
+            self.assertIn(f"'{former.split()[-1]}' is not a command", self.sluice(*former.split(), code=2)[1])
+
+    def test_commands_of_litefs_work_but_are_not_listed(self):
+        for name, group in ("run", "cluster"), ("import", "db"), ("export", "db"):
+            self.assertIn(f"Usage: sluice {group} {name} [OPTIONS]", self.sluice(name, "--help")[0])
+            self.assertNotRegex(self.sluice("--help")[0], rf"(?m)^  {name} ")
 
     def test_mistyped_word_gets_a_suggestion(self):
         for words, meant in ("stauts", "status"), ("backup lsit", "list"), ("mount --backups=secret /x", "--backup"):
