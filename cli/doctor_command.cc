@@ -1,6 +1,5 @@
 // `sluice doctor`.
 #include <fmt/format.h>
-#include <unistd.h>
 
 #include <CLI/CLI.hpp>
 
@@ -12,8 +11,6 @@
 
 namespace sluice::cli {
 namespace {
-
-constexpr const char* kPackagedConfig = "/etc/sluice/sluice.yml";
 
 /// Returns false if a finding is an error.
 bool print_findings(const server::Findings& findings) {
@@ -56,9 +53,7 @@ bool run_doctor(MountArguments arguments) {
     }
     return are_suitable;
   }
-  if (!describes_node && ::access(kPackagedConfig, F_OK) == 0) {
-    arguments.config_file = kPackagedConfig;
-  } else if (!describes_node) {
+  if (!describes_node) {
     const bool is_suitable = print_findings(server::check_machine({}));
     print_line(
         "To check a node's directories, lease store and backup too, add the arguments of `sluice mount`.");
@@ -84,10 +79,9 @@ void add_doctor_command(CLI::App& app, std::vector<std::string> application, Com
   arguments->application = std::move(application);
   add_mount_options(doctor, *arguments);
   doctor->footer(
-      std::string("Takes the arguments of `sluice mount`. Without any, it checks the instances of `sluice "
-                  "protect`, or reads litefs.yml or ") +
-      kPackagedConfig +
-      ".\nRun it as the node's user, with the node's environment. It is safe while the node runs.");
+      "Takes the arguments of `sluice mount`. Without any, it reads litefs.yml, or checks the instances of "
+      "`sluice protect`.\nRun it as the node's user, with the node's environment. It is safe while the node "
+      "runs.");
   when_selected(doctor, selected, [arguments] { return run_doctor(*arguments) ? kExitOk : kExitFailure; });
 }
 

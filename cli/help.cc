@@ -34,7 +34,7 @@ const std::vector<std::pair<std::string, Words>>& command_groups() {
 constexpr std::string_view kExamples[] = {
     "sluice mount --data /var/lib/sluice --owner 1000:1000 --backup s3://BUCKET/PREFIX /srv/databases",
     "sluice mount --data /tmp/b-data --listen 127.0.0.1:20203 --primary-url http://127.0.0.1 /tmp/b",
-    "sluice mount --config /etc/sluice/sluice.yml -- my-app serve",
+    "sluice mount --config sluice.yml -- my-app serve",
     "sluice cluster init keys node1 node2 node3 --name app --owner app --backup s3://BUCKET -- my-app",
     "sluice cluster init my-cluster node1 node2 node3 --from gitea --proxy-target 127.0.0.1:3000",
     "sluice protect /var/lib/gitea --service gitea --backup s3://BUCKET/gitea",
@@ -53,7 +53,7 @@ constexpr std::string_view kExamples[] = {
     "sluice undo before-upgrade",
     "sluice backup point add before-upgrade",
     "sluice backup point remove before-upgrade",
-    "sluice doctor --config /etc/sluice/sluice.yml",
+    "sluice doctor --config sluice.yml",
     "sluice status --check",
     "sluice status --page",
     "sluice upgrade",

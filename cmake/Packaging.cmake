@@ -19,10 +19,9 @@ install(CODE "
 install(FILES "${CMAKE_BINARY_DIR}/help/sluice.1.gz" DESTINATION share/man/man1)
 install(FILES "${CMAKE_BINARY_DIR}/help/sluice.bash" DESTINATION share/bash-completion/completions RENAME sluice)
 # These files name or have absolute paths, so `cmake --install` omits them.
-install(FILES deploy/systemd/sluice.service deploy/systemd/sluice@.service deploy/systemd/sluice-start@.service
-              deploy/systemd/sluice-volumes.service
+install(FILES deploy/systemd/sluice@.service deploy/systemd/sluice-start@.service deploy/systemd/sluice-volumes.service
         DESTINATION lib/systemd/system COMPONENT system EXCLUDE_FROM_ALL)
-install(FILES deploy/sluice.yml DESTINATION /etc/sluice COMPONENT system EXCLUDE_FROM_ALL)
+install(DIRECTORY DESTINATION /etc/sluice COMPONENT system EXCLUDE_FROM_ALL)
 
 set(CPACK_GENERATOR DEB)
 find_program(SLUICE_RPMBUILD rpmbuild)
@@ -50,7 +49,7 @@ set(CPACK_DEBIAN_PACKAGE_SHLIBDEPS ON)
 set(CPACK_DEBIAN_PACKAGE_RECOMMENDS "ca-certificates, fuse3, tzdata")
 set(CPACK_DEBIAN_PACKAGE_SUGGESTS sqlite3)
 set(CPACK_DEBIAN_PACKAGE_CONTROL_STRICT_PERMISSION ON)
-foreach(name conffiles postinst prerm postrm)
+foreach(name preinst postinst prerm postrm)
   list(APPEND CPACK_DEBIAN_PACKAGE_CONTROL_EXTRA "${CMAKE_SOURCE_DIR}/deploy/package/${name}")
 endforeach()
 
@@ -62,10 +61,12 @@ set(CPACK_RPM_PACKAGE_LICENSE Apache-2.0)
 set(CPACK_RPM_PACKAGE_RELOCATABLE OFF)
 set(CPACK_PACKAGE_RELOCATABLE OFF)
 set(CPACK_PACKAGE_VENDOR "${CPACK_PACKAGE_CONTACT}")
+set(CPACK_RPM_PRE_INSTALL_SCRIPT_FILE "${CMAKE_SOURCE_DIR}/deploy/package/preinst")
 set(CPACK_RPM_POST_INSTALL_SCRIPT_FILE "${CMAKE_SOURCE_DIR}/deploy/package/postinst")
 set(CPACK_RPM_PRE_UNINSTALL_SCRIPT_FILE "${CMAKE_SOURCE_DIR}/deploy/package/prerm")
 set(CPACK_RPM_POST_UNINSTALL_SCRIPT_FILE "${CMAKE_SOURCE_DIR}/deploy/package/postrm")
-set(CPACK_RPM_USER_FILELIST "%config(noreplace) /etc/sluice/sluice.yml")
+# Earlier packages had this file, and a node may use it. Without the entry, an upgrade would rename or remove it. dpkg leaves it alone.
+set(CPACK_RPM_USER_FILELIST "%ghost %config(noreplace) /etc/sluice/sluice.yml")
 set(CPACK_RPM_EXCLUDE_FROM_AUTO_FILELIST_ADDITION /opt /usr/lib/systemd /usr/lib/systemd/system /usr/share/man /usr/share/man/man1
   /usr/share/bash-completion /usr/share/bash-completion/completions)
 # rpmbuild must not strip the patched binary, nor link to the libraries under their build IDs, which other packages may have too.

@@ -26,7 +26,7 @@ class Package(unittest.TestCase):
             "-v data:/var/lib/sluice debian:12-slim sleep infinity")
         debian = ["docker", "exec", "debian"]
         run("apt-get update; apt-get install -y --no-install-recommends /sluice.deb; mkdir /srv/databases", prefix=debian)
-        mount = "sluice mount --config /etc/sluice/sluice.yml --"
+        mount = "sluice mount --config /usr/share/sluice/sluice.yml --"
         self.assertIn("primary", run(f"{mount} sluice status", prefix=debian))
 
         run("apt-get install -y --no-install-recommends sqlite3", prefix=debian)
