@@ -8,6 +8,7 @@ sluice_command_test(deploy.build_images FULL CPU_BOUND TIMEOUT 900 ENV ${env} CO
 set_tests_properties(deploy.build_package PROPERTIES FIXTURES_SETUP package)
 set_tests_properties(deploy.build_images PROPERTIES FIXTURES_REQUIRED package FIXTURES_SETUP images)
 
+sluice_command_test(deploy.preinst ENV ${env} COMMAND ${SLUICE_PYTHON} -m unittest preinst_test)
 foreach(suite package image compose kamal readme kubernetes kubernetes_volumes)
   sluice_command_test(deploy.${suite} FULL CPU_BOUND TIMEOUT 900 ENV ${env} COMMAND ${run} -m unittest ${suite}_test)
   set_tests_properties(deploy.${suite} PROPERTIES FIXTURES_REQUIRED images)

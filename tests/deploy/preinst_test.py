@@ -5,7 +5,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-PREINST = Path(__file__).resolve().parents[3] / "deploy/package/preinst"
+PREINST = Path(__file__).resolve().parents[2] / "deploy/package/preinst"
 
 
 class Preinst(unittest.TestCase):
