@@ -60,10 +60,13 @@ Result<void> check_has_dashes(const InitArguments& a) {
 }
 
 Result<void> check_hosts(const InitArguments& a) {
-  if (!a.edge_hosts.empty() && (a.hosts.size() == 1 || a.run_on == "primary"))
+  if (a.hosts.size() < 2)
     return make_error(Errc::invalid_argument,
-                      "--edge needs two or more other hosts, and --run-on all, because an edge replica runs "
-                      "its own copy of the application");
+                      "a cluster needs two or more hosts; for one server, use `sluice protect`");
+  if (!a.edge_hosts.empty() && a.run_on == "primary")
+    return make_error(
+        Errc::invalid_argument,
+        "--edge needs --run-on all, because an edge replica runs its own copy of the application");
   std::vector<std::string> hosts = a.hosts;
   hosts.insert(hosts.end(), a.edge_hosts.begin(), a.edge_hosts.end());
   std::set<std::string> seen;
@@ -147,11 +150,9 @@ Result<void> write_node_files(const InitArguments& a, const NodeFiles& node, con
   const auto is_missing = [&node](const char* name) {
     return !value_or(real_file_system().exists(node.directory + name), true, "an existing file is kept");
   };
-  if (node.kind != host::NodeKind::single) {
-    if (is_missing("/ca.pem")) TRY(host::write_text_file(node.directory + "/ca.pem", authority, 0644));
-    if (is_missing("/node.pem") || is_missing("/node.key"))
-      TRY(write_key_pair(node.directory + "/node", node.certificate));
-  }
+  if (is_missing("/ca.pem")) TRY(host::write_text_file(node.directory + "/ca.pem", authority, 0644));
+  if (is_missing("/node.pem") || is_missing("/node.key"))
+    TRY(write_key_pair(node.directory + "/node", node.certificate));
   if (node.kind == host::NodeKind::member) {
     TRY_ASSIGN(const std::string token, monitor_token(a.output + "/monitor.token"));
     if (is_missing("/access"))
@@ -180,8 +181,7 @@ constexpr const char* kWithoutHealthCheck =
 
 /// Asks only for a new cluster with the proxy, and only on a terminal.
 void ask_for_health_path(InitArguments& a) {
-  if (!a.health_check.empty() || a.proxy_target.empty() || a.hosts.size() < 2 || ::isatty(STDIN_FILENO) == 0)
-    return;
+  if (!a.health_check.empty() || a.proxy_target.empty() || ::isatty(STDIN_FILENO) == 0) return;
   print_line(kWithoutHealthCheck);
   do {
     print_line(
@@ -193,13 +193,10 @@ void ask_for_health_path(InitArguments& a) {
 
 void print_next_steps(const InitArguments& a, const NodeFiles& first) {
   print_line(fmt::format("Copy the files of each node to its {}, and run {} there.",
-                         a.instance().config_dir(),
-                         a.name.empty() ? "`sluice doctor && systemctl enable --now sluice`"
-                                        : cited_command("sluice protect {}", a.name)));
+                         a.instance().config_dir(), cited_command("sluice protect {}", a.name)));
   print_line("Keep " + a.output + " in a safe place, apart from the nodes and the bucket:");
   print_line("no backup can be restored without backup.key, and no node can be added without ca.key.");
   print_line("A node that is running uses new settings only after a restart.");
-  if (first.kind == host::NodeKind::single) return;
   if (a.health_check.empty() && !a.proxy_target.empty())
     print_error(fmt::format("warning: {} Add the path with {}.", kWithoutHealthCheck,
                             cited_command("sluice cluster init {} --health-check PATH", a.output)));
@@ -246,7 +243,7 @@ Result<std::optional<host::SetupArguments>> recall_arguments(InitArguments& a) {
   if (a.run_on.empty()) a.run_on = "primary";
   while (a.directory.size() > 1 && a.directory.ends_with('/')) a.directory.pop_back();
   if (a.name.empty() && !a.directory.empty()) a.name = a.derive_name();
-  if (!a.name.empty() && a.directory.empty() && a.services.empty()) a.directory = "/srv/databases";
+  if (a.directory.empty() && a.services.empty()) a.directory = "/srv/databases";
   return earlier;
 }
 
@@ -264,6 +261,9 @@ Result<void> init_cluster(InitArguments a) {
   TRY_ASSIGN(const auto earlier, recall_arguments(a));
   TRY(check_has_dashes(a));
   TRY(check_hosts(a));
+  if (a.name.empty())
+    return make_error(Errc::invalid_argument,
+                      "the instance needs a name; add --name, or --dir to name it after its directory");
   if (!earlier) ask_for_health_path(a);
   const std::string credentials = find_credentials(a);
   a.has_credentials = !credentials.empty();
@@ -283,8 +283,7 @@ Result<void> init_cluster(InitArguments a) {
   const net::KeyPair authority = found ? *found : net::create_authority(kAuthorityDays);
   std::vector<NodeFiles> nodes;
   for (const std::string& host : a.hosts) {
-    const host::NodeKind kind = a.hosts.size() == 1 ? host::NodeKind::single : host::NodeKind::member;
-    TRY_ASSIGN(NodeFiles node, make_node_files(a, earlier, host, kind, authority));
+    TRY_ASSIGN(NodeFiles node, make_node_files(a, earlier, host, host::NodeKind::member, authority));
     nodes.push_back(std::move(node));
   }
   for (const std::string& host : a.edge_hosts) {

@@ -17,16 +17,12 @@ inline const std::string kVolumeServiceLink = "/.service";
 inline const std::string kUnitDirectory = "/etc/systemd/system";
 
 struct Instance {
-  std::string name;    ///< empty for the node of sluice.service, which has only a configuration and data
+  std::string name;
   std::string root{};  ///< precedes all paths; only tests set it
 
-  std::string config_dir() const {
-    return root + (name.empty() ? kConfigDirectory : kConfigDirectory + "/" + name);
-  }
+  std::string config_dir() const { return root + kConfigDirectory + "/" + name; }
   std::string config_file() const { return config_dir() + "/sluice.yml"; }
-  std::string data_dir() const {
-    return root + (name.empty() ? "/var/lib/sluice" : "/var/lib/sluice-" + name);
-  }
+  std::string data_dir() const { return root + "/var/lib/sluice-" + name; }
   std::string unit_dir() const { return root + kUnitDirectory; }
   std::string unit() const { return "sluice@" + name + ".service"; }
   /// The node's unit starts only while this file exists. It exists only while the node has all the files.

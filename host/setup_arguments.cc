@@ -165,7 +165,7 @@ std::string describe_alerts(const AlertConfig& alerts, const std::string& comman
 
 Result<void> check_heartbeat_is_unshared(const std::string& url, const std::string& own_file,
                                          const std::string& root) {
-  std::vector<std::string> files{root + kConfigDirectory + "/volumes.yml", Instance{"", root}.config_file()};
+  std::vector<std::string> files{root + kConfigDirectory + "/volumes.yml"};
   for (const Instance& instance : installed_instances(root)) files.push_back(instance.config_file());
   for (const std::string& file : files) {
     Config other;
@@ -184,8 +184,8 @@ std::string node_config(const SetupArguments& a, const std::string& host, NodeKi
   std::string text =
       "# Written by Sluice. It belongs in " + instance.config_dir() + " on one node. You can edit it.\n";
   text += yaml_line("name", a.name);
-  text +=
-      a.directory.empty() ? "fuse:\n  dir: /srv/databases\n" : "fuse:\n" + yaml_line("  dir", a.directory);
+  // The stored arguments of a cluster without a name have no directory.
+  text += "fuse:\n" + yaml_line("  dir", a.directory.empty() ? "/srv/databases" : a.directory);
   text += a.owner.empty() ? "  allow-other: true\n" : yaml_line("  owner", a.owner);
   text += "data:\n  dir: " + instance.data_dir() + "\n" + network_config(a, host, kind);
   if (kind != NodeKind::edge) {

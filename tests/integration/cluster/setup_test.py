@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import pwd
+import re
 import socket
 import subprocess
 import sys
@@ -18,8 +19,8 @@ from nodes import free_port, tls_context, user_prefix
 class Init(ClusterCase):
     user = ROOT
 
-    def init(self, *hosts, backup="s3://bucket/prod", owner="33:33", extra=(), command=("--", "app"), code=0):
-        return self.sluice("cluster", "init", self.root + "/cluster", *hosts, "--backup", backup, "--owner", owner, *extra, *command, code=code)[1]
+    def init(self, *hosts, backup="s3://bucket/prod", owner="33:33", extra=(), command=("--", "app"), name=("--name", "app"), code=0):
+        return self.sluice("cluster", "init", self.root + "/cluster", *hosts, *name, "--backup", backup, "--owner", owner, *extra, *command, code=code)[1]
 
     def files(self):
         top = pathlib.Path(self.root, "cluster")
@@ -51,8 +52,8 @@ class Init(ClusterCase):
         keyboard, terminal = os.openpty()
         with open(keyboard, "wb", 0) as keys, open(terminal, "rb") as stdin:
             keys.write(b"none\n/ready\n")
-            subprocess.run([BINARY, "cluster", "init", self.root + "/asked", "a", "b", "--backup", "s3://bucket/prod", "--owner", "33:33", *proxy, "--", "app"],
-                           stdin=stdin, capture_output=True, check=True, timeout=60)
+            subprocess.run([BINARY, "cluster", "init", self.root + "/asked", "a", "b", "--backup", "s3://bucket/prod", "--owner", "33:33", *proxy,
+                            "--name", "app", "--", "app"], stdin=stdin, capture_output=True, check=True, timeout=60)
         self.assertRegex(pathlib.Path(self.root, "asked/a/sluice.yml").read_text(), 'health-check: "?/ready')
 
     def test_new_arguments_keep_the_edits(self):
@@ -68,15 +69,28 @@ class Init(ClusterCase):
         self.assertIn("--force", self.init("a", "b", "c", "d", extra=["--proxy-target", "127.0.0.1:3000"], code=1))
         self.assertIn("- cache", path.read_text())
 
-    def test_single_host_has_no_elections_until_it_gets_company(self):
-        for _ in range(2):
-            self.init("a", backup="file:///backup", extra=["--local", "*.log", "--local", "cache"])
-        self.assertEqual(sorted(self.files()), ["a/backup.key", "a/sluice.yml", "arguments.json", "backup.key", "ca.key", "ca.pem"])
-        self.assertNotRegex(self.files()["a/sluice.yml"], "lease|http")
-        self.assertIn('\nlocal: "*.log,cache"\n', self.files()["a/sluice.yml"])
-        self.init("a", "b", "c")
+    def test_single_server_gets_company(self):
+        self.init("a", "b", extra=["--local", "*.log", "--local", "cache"])
+        server = pathlib.Path(self.root, "server")
+        os.rename(self.root + "/cluster", server)
+        arguments = json.loads((server / "arguments.json").read_text())
+        (server / "arguments.json").write_text(json.dumps({**arguments, "hosts": []}))
+        (server / "sluice.yml").write_text(re.sub(r"(?s)http:.*sync: backup\n", "", (server / "a/sluice.yml").read_text()))
+        self.sluice("cluster", "init", self.root + "/cluster", "a", "b", "c", "--from", str(server))
+        self.assertEqual(self.files()["a/backup.key"], (server / "backup.key").read_text())
         self.assertEqual(*(sorted(self.files()[host + "/sluice.yml"].replace(f'"{host}"', "").replace(f'url: "https://{host}', "").splitlines()) for host in "ab"))
-        self.assertRegex(self.files()["a/sluice.yml"], '(?s)local: "\\*.log,cache".*members: .*sync: quorum')
+        self.assertRegex(self.files()["a/sluice.yml"], '(?s)members: .*sync: quorum')
+        self.assertIn('\nlocal: "*.log,cache"\n', self.files()["a/sluice.yml"])
+
+    def test_stored_cluster_without_a_name_gets_one_and_keeps_the_edits(self):
+        self.init("a", "b")
+        top = pathlib.Path(self.root, "cluster")
+        named = self.files()["a/sluice.yml"].replace('"/srv/databases"', "/srv/edited")
+        (top / "a/sluice.yml").write_text(named.replace('name: "app"\n', "").replace("sluice/app", "sluice").replace("sluice-app", "sluice"))
+        (top / "arguments.json").write_text(json.dumps({**json.loads(self.files()["arguments.json"]), "name": "", "directory": ""}))
+        self.assertIn("add --name", self.sluice("cluster", "init", str(top), code=1)[1])
+        self.sluice("cluster", "init", str(top), "--name", "app")
+        self.assertCountEqual(self.files()["a/sluice.yml"].splitlines()[1:], named.splitlines()[1:])
 
     def test_edge_replica_gets_no_secret_of_the_members(self):
         self.init("b", "c", extra=["--run-on", "all"])
@@ -100,25 +114,27 @@ class Init(ClusterCase):
             self.init("a", host, code=1)
         self.assertIn("must be a bucket", self.init("a", "b", backup="file:///backup", code=1))
         self.assertIn("--run-on all", self.init("a", "b", extra=["--edge", "c"], code=1))
+        self.assertIn("use `sluice protect`", self.init("a", code=1))
         self.assertIn("two or more", self.init("a", extra=["--edge", "c", "--run-on", "all"], code=1))
+        self.assertIn("add --name", self.init("a", "b", name=[], code=1))
         self.assertIn("listed twice", self.init("a", "b", extra=["--edge", "a", "--run-on", "all"], code=1))
-        self.assertIn("local", self.init("a", extra=["--local", "!cache"], code=1))
-        self.assertIn("--owner must be", self.init("a", owner="33", code=1))
-        self.assertIn("needs --dir", self.init("a", extra=["--service", "app"], command=[], code=1))
-        self.assertIn("another port", self.init("a", extra=["--proxy-target", "127.0.0.1:8080"], code=1))
-        self.assertRegex(self.init("a", extra=["--proxy-target", "8000"], code=1), r"^sluice: --proxy-target must be HOST:PORT[^\\]*$")
+        self.assertIn("local", self.init("a", "b", extra=["--local", "!cache"], code=1))
+        self.assertIn("--owner must be", self.init("a", "b", owner="33", code=1))
+        self.assertIn("needs --dir", self.init("a", "b", extra=["--service", "app"], command=[], code=1))
+        self.assertIn("another port", self.init("a", "b", extra=["--proxy-target", "127.0.0.1:8080"], code=1))
+        self.assertRegex(self.init("a", "b", extra=["--proxy-target", "8000"], code=1), r"^sluice: --proxy-target must be HOST:PORT[^\\]*$")
         self.assertRegex(self.init("a", "b", extra=["--run-on", "none"], command=["python3", "app.py"], code=1), "'python3' .* `--` before")
         for extra in [], ["--run-on", "all"]:
             self.assertRegex(self.init("a", "b", "gitea", extra=extra, command=[], code=1), "the hosts would be: a b gitea. .*`-- APP")
-        self.assertIn("put `--` before", self.init("a", command=["node-red", "--userDir", "/srv"], code=2))
-        self.assertIn("primary, all or none", self.init("a", extra=["--run-on", "one"], code=1))
-        self.assertIn("UNSET is not set", self.init("a", extra=["--env", "UNSET"], code=1))
+        self.assertIn("put `--` before", self.init("a", "b", command=["node-red", "--userDir", "/srv"], code=2))
+        self.assertIn("primary, all or none", self.init("a", "b", extra=["--run-on", "one"], code=1))
+        self.assertIn("UNSET is not set", self.init("a", "b", extra=["--env", "UNSET"], code=1))
         self.assertEqual(os.listdir(self.root), [])
 
     def test_application_gets_its_arguments_its_user_and_its_environment(self):
         words = ["two words", "it's", '"$HOME"', "", "a\\b", "#: é"]
         with unittest.mock.patch.dict(os.environ, SECRET="it's $secret", OTHER="the node's"):
-            self.init("a", extra=["--env", "PORT=1, 2", "--env", "SECRET"],
+            self.init("a", "b", extra=["--env", "PORT=1, 2", "--env", "SECRET"],
                       command=["--", "sh", "-c", 'id -u; printf "%s\\n" "$HOME" "$PORT" "$SECRET" "$OTHER" "$@"', "sh", *words])
         self.assertEqual(os.stat(self.root + "/cluster/a/sluice.yml").st_mode & 0o777, 0o600)
         run_on, restart, command = self.files()["a/sluice.yml"].splitlines()[-3:]
@@ -135,7 +151,7 @@ class Init(ClusterCase):
         node = self.node("node", extra=["--access-file", files + "/access"], start=False)
         node.use_tls(files)
         node.start()
-        self.assertIn("access-file: /etc/sluice/access", self.files()["127.0.0.1/sluice.yml"])
+        self.assertIn("access-file: /etc/sluice/app/access", self.files()["127.0.0.1/sluice.yml"])
         node.tls, node.token = tls_context(files), self.files()["monitor.token"].strip()
         self.assertEqual([node.get(path)[0] for path in ("/", "/v1/cluster", "/v1/diverged")], [200, 200, 403])
 
@@ -194,7 +210,8 @@ class LocalNode(ClusterCase):
     def test_command_ignores_the_node_of_another_user(self):
         port = str(free_port())
         pretend = ("import ctypes, os, sys;"
-                   f"os.write(ctypes.CDLL(None).memfd_create(b'sluice-node', 0), b'http://127.0.0.1:{port}' + bytes(7) + b'0'); print(flush=True); sys.stdin.read()")
+                   f"os.write(ctypes.CDLL(None).memfd_create(b'sluice-node', 0), b'http://127.0.0.1:{port}' + bytes(7) + b'0' + bytes(5) + b'0');"
+                   "print(flush=True); sys.stdin.read()")
         for user in ROOT, USER:
             with subprocess.Popen([*user_prefix(user), sys.executable, "-c", pretend], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
                 self.assertEqual(process.stdout.readline(), b"\n")
