@@ -23,17 +23,27 @@ namespace {
 
 constexpr const char* kAnnouncementName = "sluice-node";
 
-/// The memfd holds these fields, each followed by a zero byte, and then '1' if TLS is optional.
-std::array<std::string*, 7> announced_fields(LocalNode& node) {
+/// Calls `visit` for each field of the memfd, in their order. A text ends with a zero byte, and a flag is '0'
+/// or '1'.
+void visit_fields(LocalNode& node, auto visit) {
   SecretFiles& files = node.secrets;
-  return {&node.url,         &node.advertised_url, &files.token,
-          &files.token_text, &files.tls_authority, &files.tls_certificate,
-          &files.tls_key};
+  const auto visit_all = [&visit](auto&... field) { (visit(field), ...); };
+  visit_all(node.url, node.advertised_url, files.token, files.token_text, files.tls_authority,
+            files.tls_certificate, files.tls_key, files.is_tls_optional, node.name, node.mountpoint,
+            node.backup_url, node.backup_key_file, node.credentials_file, node.is_volume);
 }
 
-/// These follow in the same way, and then '1' for a volume.
-std::array<std::string*, 5> later_fields(LocalNode& node) {
-  return {&node.name, &node.mountpoint, &node.backup_url, &node.backup_key_file, &node.credentials_file};
+void read_field(std::istream& in, std::string& text) {
+  std::getline(in, text, '\0');
+}
+void read_field(std::istream& in, bool& flag) {
+  flag = in.get() == '1';
+}
+std::string encode_field(const std::string& text) {
+  return text + '\0';
+}
+std::string encode_field(bool flag) {
+  return flag ? "1" : "0";
 }
 
 /// The node binds only the first address of a name, and another user could bind the others.
@@ -93,12 +103,8 @@ std::optional<LocalNode> read_announcement(const std::filesystem::path& process)
     if (::fstat(pinned.get(), &st) != 0 || st.st_uid != ::geteuid()) continue;
     std::ifstream content(fmt::format("/proc/self/fd/{}", pinned.get()));
     LocalNode node;
-    for (std::string* field : announced_fields(node)) std::getline(content, *field, '\0');
-    node.secrets.is_tls_optional = content.get() == '1';
-    if (!content) continue;
-    for (std::string* field : later_fields(node)) std::getline(content, *field, '\0');
-    node.is_volume = content.get() == '1';
-    return node;
+    visit_fields(node, [&content](auto& field) { read_field(content, field); });
+    if (content) return node;
   }
   return std::nullopt;
 }
@@ -163,10 +169,7 @@ Result<void> LocalNode::check_listens() const {
 Result<UniqueFd> announce_node(const Config& config) {
   TRY_ASSIGN(LocalNode node, describe_node(config));
   std::string text;
-  for (const std::string* field : announced_fields(node)) text += *field + '\0';
-  text += node.secrets.is_tls_optional ? '1' : '0';
-  for (const std::string* field : later_fields(node)) text += *field + '\0';
-  text += node.is_volume ? '1' : '0';
+  visit_fields(node, [&text](const auto& field) { text += encode_field(field); });
   UniqueFd file(::memfd_create(kAnnouncementName, MFD_CLOEXEC));
   if (!file) return errno_error("memfd_create", errno);
   TRY(write_full(file.get(), 0, as_bytes(text), kAnnouncementName));

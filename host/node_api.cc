@@ -47,12 +47,8 @@ class HttpNodeApi final : public NodeApi {
   Result<ClusterStatus> cluster() override { return get_cluster_status(client_); }
 
   Result<NodeContents> contents(bool verifies) override {
-    const auto reply = expect_ok(client_.get(verifies ? "/v1/contents?verify=1" : "/v1/contents"));
-    if (reply.has_error() && reply.error().code == Errc::not_found)
-      return make_error(Errc::unsupported,
-                        "the node runs an older version; run `sluice upgrade`, or restart it");
-    TRY(reply);
-    return decode_contents(reply->body);
+    TRY_ASSIGN(const auto reply, expect_ok(client_.get(verifies ? "/v1/contents?verify=1" : "/v1/contents")));
+    return decode_contents(reply.body);
   }
 
   Result<std::string> save(const std::string& database, Limit limit) override {

@@ -85,13 +85,6 @@ bool is_node_running(const std::string& directory) {
   return !lock;
 }
 
-std::string last_node_url(const VolumeHost& host, const std::string& name) {
-  Config config;
-  const auto text = read_text_file(host.directory_of(name) + "/sluice.yml");
-  if (text.has_value()) load_yaml(*text, config);
-  return net::unix_socket_of(config.listen).empty() ? "unix:" + host.socket_of(name) : config.listen;
-}
-
 Result<void> remove_tree(const std::string& path) {
   std::error_code error;
   std::filesystem::remove_all(path, error);
@@ -153,7 +146,6 @@ ContainerVolume::ContainerVolume(const VolumeHost& host, std::string name, Setti
       name_(std::move(name)),
       options_(std::move(options)),
       saved_(std::move(saved)),
-      node_url_(last_node_url(host, name_)),
       thread_([this] { run(); }) {}
 
 ContainerVolume::~ContainerVolume() {
@@ -314,10 +306,7 @@ std::string ContainerVolume::describe() const {
 
 ApiClient ContainerVolume::client() const {
   ApiClientOptions options;
-  {
-    MutexLock lock(mutex_);
-    options.url = node_url_;
-  }
+  options.url = "unix:" + host_.socket_of(name_);
   options.instance = name_;
   options.answer_timeout_ms = 5'000;
   return ApiClient(options);
@@ -519,8 +508,6 @@ Result<void> ContainerVolume::start_node() {
                             .signals = ChildSignals::reset}));
   is_starting_ = true;
   has_warned_ = false;
-  MutexLock guard(mutex_);
-  node_url_ = "unix:" + host_.socket_of(name_);
   return {};
 }
 
@@ -569,7 +556,7 @@ Result<void> ContainerVolume::choose_generation(bool is_for_container) {
 // meanwhile. So the upload comes before the stop. Errc::cancelled if a container wants the volume.
 Result<void> ContainerVolume::upload_everything() {
   net::HttpClientOptions options;
-  options.unix_socket = net::unix_socket_of(last_node_url(host_, name_));
+  options.unix_socket = host_.socket_of(name_);
   options.max_body = std::size_t{256} << 20;
   TRY_ASSIGN(const std::shared_ptr<net::HttpClient> client, net::HttpClient::create(options));
   {

@@ -119,7 +119,6 @@ class ContainerVolume {
   CondVar changed_;
   Saved saved_ GUARDED_BY(mutex_);
   NodeState state_ GUARDED_BY(mutex_) = NodeState::silent;
-  std::string node_url_ GUARDED_BY(mutex_);  ///< a node of version 0.2 has another socket than the next one
   MonotonicTime lingers_until_ GUARDED_BY(mutex_){};
   std::string reason_ GUARDED_BY(mutex_);            ///< why it is not ready
   std::optional<Error> failure_ GUARDED_BY(mutex_);  ///< of the last start
