@@ -70,7 +70,6 @@ void UpstreamSession::greet() {
   hello.url = options_.url;
   hello.databases = options_.databases;
   hello.pull = options_.pull_for.has_value();
-  hello.accepts_deltas = true;
   // The history check takes the place of this fence, because static primaries do not agree on their numbers.
   const bool is_fenced = !options_.check_history;
   if (const auto* epochs = owner_.epochs()) {

@@ -13,7 +13,7 @@ namespace sluice::replication {
 /// The position of one database's stream to one replica.
 struct Cursor {
   /// A stream begins with an image, because the replica may have asked for it after a delta had failed.
-  enum class Encoding { image_first, delta, images };
+  enum class Encoding { image_first, delta };
 
   Pos sent;  ///< position after the last change set that was sent completely
   /// The change set that is being sent in pieces.

@@ -256,7 +256,6 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   welcome.hostname = context_.options.hostname;
   welcome.window_bytes = context_.options.window_bytes;
   welcome.adopted = adopted_here();
-  if (hello.accepts_deltas) sender_->allow_deltas();
   sender_->set_scope(hello.databases, pull_, std::exchange(hello_.manifest_summary, {}));
   connection_->send(welcome);
 }

@@ -233,9 +233,9 @@ void StreamSender::remove(const std::string& name) {
 
 void StreamSender::send_tail(const TailBatch& batch) {
   Stream* const stream = find(batch.tracked);
-  if (stream == nullptr || !allows_deltas_ || stream->state != State::idle ||
-      stream->cursor.sent != batch.from || batch.to.sent.txid > limit_of(*stream) ||
-      window_left(*stream) < batch.cost || queued_bytes() + batch.cost > kMaxQueued) {
+  if (stream == nullptr || stream->state != State::idle || stream->cursor.sent != batch.from ||
+      batch.to.sent.txid > limit_of(*stream) || window_left(*stream) < batch.cost ||
+      queued_bytes() + batch.cost > kMaxQueued) {
     return wake(batch.tracked);
   }
   stream->cursor = batch.to;
@@ -338,7 +338,6 @@ void StreamSender::begin_read(Stream& stream) {
   CHECK(reads_ < kMaxReads);
   set_state(stream, State::reading);
   stream.again = false;
-  if (!allows_deltas_) stream.cursor.encoding = Cursor::Encoding::images;
   ++reads_;
   const std::uint64_t budget = std::min<std::uint64_t>(context_.options.chunk_bytes, window_left(stream));
   // The copy keeps database and segment alive, whatever happens to the session meanwhile.

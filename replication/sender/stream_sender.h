@@ -87,8 +87,6 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void all_added();
   /// Call when the database has new durable change sets, or was created or replaced.
   void wake(const std::shared_ptr<Tracked>& tracked);
-  /// The replica understands ChangeSet::is_delta. Call before add().
-  void allow_deltas() { allows_deltas_ = true; }
   void send_tail(const TailBatch& batch);
   /// Sends the changes of the manifest, now or when the socket has room.
   void manifest_changed();
@@ -251,7 +249,6 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   PublisherContext& context_;
   Connection& connection_;
   const std::string replica_;
-  bool allows_deltas_ = false;
   bool cancelled_ = false;
   storage::Manifest::Cursor manifest_sent_ = 0;
   std::uint64_t unacknowledged_manifests_ = 0;

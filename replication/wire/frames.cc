@@ -55,7 +55,6 @@ void put(const Hello& m, stream::Frame& f) {
   out->set_adopted(m.adopted.value());
   out->set_url(m.url);
   out->set_pull(m.pull);
-  out->set_accepts_deltas(m.accepts_deltas);
   for (const std::string& pattern : m.databases.patterns) out->add_databases(pattern);
   if (m.history) {
     out->mutable_history()->set_lineage(std::string(as_text(storage::encode_lineage(m.history->lineage))));
@@ -594,8 +593,7 @@ Result<Message> decode_general(const stream::Frame& f) {
                            m.pull(),
                            history,
                            databases,
-                           {m.manifest_summary().begin(), m.manifest_summary().end()},
-                           m.accepts_deltas()});
+                           {m.manifest_summary().begin(), m.manifest_summary().end()}});
     }
     case stream::Frame::kToken:
       return decode_token(f.token());

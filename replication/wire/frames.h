@@ -56,7 +56,6 @@ struct Hello {
   std::optional<HistoryCheck> history{};
   DatabaseFilter databases{};
   storage::ManifestSummary manifest_summary{};
-  bool accepts_deltas = false;
 };
 struct Positions {
   struct Entry {

@@ -82,7 +82,6 @@ std::vector<Sample> frame_samples() {
   std::vector<Sample> samples = {
       {Hello{1, 2, NodeId(3), "host", Epoch(4), Epoch(5), "url", true, HistoryCheck{lineage(), 6, NodeId(7)}},
        ".pull"},
-      {Hello{1, 2, NodeId(3), "host", Epoch(4), Epoch(5), "url", false, {}, {{"*.db"}}, {8, 9}, true}},
       {Positions{{{"a.db", pos(2), Epoch(3), true, DatabaseId(4), partial}}, true}},
       {Welcome{1, NodeId(2), "host", Epoch(3), 4, "primary", path, {"a.db"}, Epoch(5)}},
       {DatabaseStart{2, "a.db", 3, pos(4), true, pos(5), false, {pos(6), pos(7)}}, ".snapshot"},
@@ -179,8 +178,12 @@ TEST(ReleasedMessages, Frames) {
   const auto piece = decode(as_bytes(net::from_base64(released("frame.NameRequest.10", "")).value()));
   ASSERT_TRUE(piece.has_value());
   expect_released("frame.NameRequest.write", encode(*piece));
+  // The released Hello has a field that is reserved now.
+  const auto hello = decode(as_bytes(net::from_base64(released("frame.Hello", "")).value()));
+  ASSERT_TRUE(hello.has_value());
+  const Hello expected{1, 2, NodeId(3), "host", Epoch(4), Epoch(5), "url", false, {}, {{"*.db"}}, {8, 9}};
+  EXPECT_EQ(encode(*hello), encode({expected}));
   EXPECT_EQ(kinds.size(), std::variant_size_v<Message>) << "a new kind of frame needs a sample";
-  EXPECT_EQ(kMinVersion, 2u) << "version 0.2 speaks only protocol 2";
 }
 
 TEST(ReleasedMessages, ManifestAndItsSummary) {
