@@ -15,7 +15,7 @@ constexpr std::size_t kEpochAt = 8;
 constexpr std::size_t kChecksumAt = 12;
 
 constexpr std::byte kVersion{4};
-constexpr std::byte kFormerVersion{3};
+constexpr std::byte kFormerVersion{3};  ///< only read; it has the same fields
 constexpr int kKindShift = 12;
 /// The WAL size holds the identity, and above it the id of the epoch.
 constexpr int kIdentityBits = 31;
@@ -49,8 +49,7 @@ Result<DatabasePoint> DatabasePoint::from_header(const ltx::Header& header) {
                         Checksum(load_be<std::uint64_t>(reserved + kChecksumAt)),
                         {header.wal_salt1, header.wal_salt2, kind_and_mode & 0777u,
                          DatabaseId(static_cast<std::uint32_t>(header.wal_size) & kMaxDatabaseId)},
-                        kind,
-                        version == kFormerVersion};
+                        kind};
   return point;
 }
 
@@ -70,7 +69,7 @@ ltx::Header DatabasePoint::to_header(Txid min_txid) const {
   header.wal_salt1 = origin->attributes.uid;
   header.wal_salt2 = origin->attributes.gid;
   std::byte* const reserved = header.reserved.data();
-  reserved[kVersionAt] = origin->has_former_format ? kFormerVersion : kVersion;
+  reserved[kVersionAt] = kVersion;
   store_be(reserved + kModeAt, static_cast<std::uint16_t>(static_cast<unsigned>(origin->kind) << kKindShift |
                                                           (origin->attributes.mode & 0777u)));
   store_be(reserved + kEpochAt, static_cast<std::uint32_t>(origin->epoch.value()));

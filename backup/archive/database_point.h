@@ -35,9 +35,6 @@ struct Origin {
   Checksum checksum;           ///< of the point's pages
   Attributes attributes;
   PointKind kind = PointKind::change;
-  /// The object has the format of Sluice 0.2. A database's newest object must have the new format, so that
-  /// 0.2 refuses the backup instead of deleting its kept points.
-  bool has_former_format = false;
 
   /// The part of its writer's lineage that the point records, for storage::compare().
   storage::Lineage lineage() const { return {cluster, {{epoch, epoch_id}}}; }

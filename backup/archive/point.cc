@@ -9,7 +9,7 @@ namespace sluice::backup {
 namespace {
 
 constexpr std::uint32_t kPointMagic = 0x534c5431;  // "SLT1"
-/// Follows the header, where version 0.1 has a manifest update. That version can thus read only the header.
+/// Follows the header, where the objects of version 0.1 have a manifest update.
 constexpr std::uint64_t kSecondFormatMagic = 0x534c543200000000;  // "SLT2"
 constexpr std::size_t kOriginBytes = 40;
 constexpr std::size_t kPointHeaderBytes = kOriginBytes + 8;
@@ -280,12 +280,6 @@ Result<void> write_points(ObjectStore& store, const PointObject& object, const P
   }
   append_numbers(out, {ltx::crc64(out)});
   return store.put(object.key(), out, origin.time_ms, IfExists::fail);
-}
-
-Result<void> keep_older_versions_from_expiring_files(ObjectStore& store) {
-  constexpr std::int64_t kYear2200Ms = 7'258'118'400'000;
-  const Result<void> written = write_points(store, {}, {{Point{{kYear2200Ms}, {{}, true}}}});
-  return written.has_error() && written.error().code == Errc::exists ? Result<void>() : written;
 }
 
 }  // namespace sluice::backup

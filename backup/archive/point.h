@@ -144,8 +144,5 @@ Result<TreeOrigin> read_origin(ObjectStore& store, const PointObject& object);
 Result<Points> read_points(ObjectStore& store, const PointObject& object);
 /// Errc::exists if another writer has created the object.
 Result<void> write_points(ObjectStore& store, const PointObject& object, const Points& content);
-/// Version 0.2 would delete the packs that only kept states use. It expires nothing that follows an object
-/// from the future, so this writes one.
-Result<void> keep_older_versions_from_expiring_files(ObjectStore& store);
 
 }  // namespace sluice::backup

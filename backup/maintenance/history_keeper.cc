@@ -106,7 +106,6 @@ Result<void> HistoryKeeper::write(std::optional<FunctionRef<Result<void>(History
   next.thin_out();
 
   is_current_ = false;
-  if (place_.sequence == 0) TRY(keep_older_versions_from_expiring_files(remote_));
   const bool is_complete_list_due =
       !complete_at_ms_ || next.progress_ms - *complete_at_ms_ >= kProgressPerCompleteList;
   const bool is_complete = edit || place_.first_recent == 0 || is_complete_list_due;

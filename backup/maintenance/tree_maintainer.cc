@@ -83,8 +83,7 @@ Result<void> TreeMaintainer::do_due_work(std::uint64_t generation) {
   const PointObjects changes = plan_points(listed, beginning_.last + 1);
   if (beginning == listed.rend() || changes.empty()) return {};
   const bool needs_snapshot = is_snapshot_due(beginning_, changes);
-  // The last upload stays, so that version 0.1 sees that it cannot read all points.
-  const auto due = due_for_merge(std::span(changes).first(changes.size() - 1));
+  const auto due = due_for_merge(changes);
   if (!needs_snapshot && due.empty()) return {};
   TRY_ASSIGN(const bool is_own_backup, is_own(listed));
   if (!is_own_backup) return {};

@@ -73,8 +73,7 @@ bool Uploader::is_current(Txid committed, const Attributes& attributes, const Up
   if (may_lose_head() || owes_snapshot_ || (request.pin && head_->point->kind() != PointKind::pinned))
     return false;
   const auto& origin = head_->point->origin;
-  if (!origin || (origin->has_former_format && relation_to(*head_->point) != storage::Relation::foreign))
-    return false;
+  if (!origin) return false;
   if (request.take_over && !origin->lineage().current()->is_same(*context_.lineage.current())) return false;
   // If another database has taken the name meanwhile, its own upload brings its permissions.
   const DatabaseState now = database_->state();
@@ -308,7 +307,6 @@ Result<void> Uploader::keep_head() {
   if (kept.kind() == PointKind::change) {
     kept.txid = kept.txid.next();
     kept.origin->kind = PointKind::pinned;
-    kept.origin->has_former_format = false;
     ++kept.timestamp_ms;
     TRY(append(kept, PageSpool(context_.collector.tmp_dir)));
     head_->uploaded.reset();

@@ -41,8 +41,7 @@ TEST(BackupFormat, HeaderHasTheDocumentedLayout) {
                       Txid(0x33),
                       Checksum(0x8000000000000044),
                       {1000, 1001, 0640},
-                      PointKind::deletion,
-                      true};
+                      PointKind::deletion};
   const Bytes image = encode({Txid(5), 0x66, 512, 1, origin}, {Bytes(512)});
   EXPECT_EQ(hex(ByteView(image).subspan(48, 52)),
             "0000000000000033"
@@ -50,14 +49,16 @@ TEST(BackupFormat, HeaderHasTheDocumentedLayout) {
             "000003e8"
             "000003e9"
             "0000000000001111"
-            "03"
+            "04"
             "000000"
             "21a0"
-            "0a8a"
+            "fe01"
             "00000022"
             "8000000000000044");
-  const ltx::Header change = DatabasePoint{Txid(5), 0x66, 512, 1, Origin{}}.to_header(Txid(5));
-  EXPECT_EQ(hex(ByteView(change.reserved).first(4)), "04000000");
+  ltx::Header former = DatabasePoint{Txid(5), 0x66, 512, 1, origin}.to_header(Txid(1));
+  former.reserved[0] = std::byte{3};
+  store_be<std::uint16_t>(former.reserved.data() + 6, 0x0a8a);
+  EXPECT_EQ(DatabasePoint::from_header(former).value().origin->kind, PointKind::deletion) << "version 3";
   EXPECT_EQ(hex(ByteView(image).subspan(100, 13)),
             "00000001"
             "0000"

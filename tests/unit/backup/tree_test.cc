@@ -247,7 +247,7 @@ TEST_F(BackupOfFiles, MergeMayBeRepeatedAfterItsInputsCouldNotBeRemoved) {
   ASSERT_EQ(keys("merged").size(), 1u);
   const auto [then, then_ms] = std::pair(model_, clock_.wall_ms());
   for (const auto& [key, content] : inputs) (void)store_.put(key, content, 0, IfExists::fail);
-  EXPECT_EQ(plan_points(list_points(store_, 1).value(), 1).size(), 2u);
+  EXPECT_EQ(plan_points(list_points(store_, 1).value(), 1).size(), 1u);
   clock_.advance(policy_.snapshot_interval_ms);
   write_log(16);
   EXPECT_TRUE(restores(then, then_ms));
