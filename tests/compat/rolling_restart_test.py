@@ -1,6 +1,7 @@
 """Restarts the cluster of `sluice cluster init` node by node, as an upgrade does, while clients write rows and uploads."""
 
 import contextlib
+import socket
 import sys
 from pathlib import Path
 
@@ -44,6 +45,11 @@ def notes_in(directory):
     return texts
 
 
+def listens(node):
+    with socket.socket() as client:
+        return client.connect_ex((node.host, node.app_port)) == 0
+
+
 class Failover(ClusterCase):
     user = ROOT
     hosts = HOSTS
@@ -57,8 +63,12 @@ class Failover(ClusterCase):
         for node in nodes:
             node.extra += ["--proxy-listen", f"{node.host}:{node.proxy_port}", "--proxy-target", f"{node.host}:{node.app_port}"]
             node.start()
+        nodes = wait_for_members(nodes)
+        for node in nodes if self.run_on == "all" else nodes[:1]:
+            wait_until(lambda node=node: listens(node), 60, f"the application of {node.name} listens")
+        send(nodes[0], "POST", "/first")  # creates the database
         confirmed = set()
-        for step, node in enumerate(reversed(wait_for_members(nodes))):
+        for step, node in enumerate(reversed(nodes)):
             others = [other for other in nodes if other is not node]
             with Load(others, lambda other, text: send(other, "POST", "/" + text), step) as load:
                 load.wait_for_writes(others)
