@@ -280,5 +280,9 @@ class UpdatesCase(InstancesCase):
         self.systemd.run("stop", NODE_UNIT)
 
 
+class Machine02(InstancesCase):
+    version = "0.2"
+
+
 class Machine03(UpdatesCase):
     version = "0.3"
