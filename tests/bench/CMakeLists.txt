@@ -26,7 +26,7 @@ sluice_command_test(bench.writers FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/writers" --seconds 1 --rounds 1 --binary $<TARGET_FILE:sluice>)
 sluice_command_test(bench.files FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/files" --size 16 --tree 200 --many 500 --rounds 1 --binary $<TARGET_FILE:sluice>)
-pkg_check_modules(LIBPQ QUIET IMPORTED_TARGET libpq)  # from deploy/setup --full
+pkg_check_modules(LIBPQ QUIET IMPORTED_TARGET libpq)  # from deploy/setup --nightly
 if(LIBPQ_FOUND)
   target_compile_definitions(bench_web_app PRIVATE HAVE_LIBPQ)
   target_link_libraries(bench_web_app PRIVATE PkgConfig::LIBPQ)

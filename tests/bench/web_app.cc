@@ -283,7 +283,7 @@ int main(int argc, char** argv) {
 #ifdef HAVE_LIBPQ
     return std::make_unique<PostgresSession>(database);
 #else
-    die("this build lacks libpq; run deploy/setup --full");
+    die("this build lacks libpq; run deploy/setup --nightly");
 #endif
   });
   accept_forever(address_of("127.0.0.1", argv[2]), [&](int client) { serve_client(client, pool); });
