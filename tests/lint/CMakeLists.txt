@@ -1,5 +1,5 @@
-# Checks of the tree that are fast enough for the gate. tests/run --full also runs tidy --all.
-foreach(check commands dropped_results format layering links lock_order path_calls quoted_limits)
+# Checks of the tree that are fast enough for the gate. tests/run --nightly also runs tidy --all.
+foreach(check commands dropped_results format layering links lock_order path_calls polling quoted_limits)
   sluice_command_test(lint.${check} COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/${check}")
 endforeach()
 sluice_command_test(lint.scripts COMMAND env -C "${CMAKE_SOURCE_DIR}" tests/lint/scripts)

@@ -314,6 +314,10 @@ class Node:
     def resume(self):
         self.kill_worker(signal.SIGCONT)
 
+    def wait_members(self, count):
+        """Waits until the cluster record has that many members. Nodes join by themselves, so no barrier covers it."""
+        wait_until(lambda: len(self.status()["election"]["members"]) == count, 60, lambda: f"{count} members\n{self.log_tail()}")
+
     def wait_worker(self, after=None, seconds=30):
         """Waits for a worker other than `after` that answers."""
         def there():

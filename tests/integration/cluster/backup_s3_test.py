@@ -267,7 +267,7 @@ class Store(S3Case):
 
         primary, _ = start_all()
         content = self.write_history(primary, 1)[0][1]
-        wait_until(lambda: len(primary.status()["election"]["members"]) == 2, 30, "both nodes are members")
+        primary.wait_members(2)
         for node in nodes:
             self.wipe(node)
         primary, replica = start_all()

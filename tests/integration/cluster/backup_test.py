@@ -484,7 +484,7 @@ class Recovery(BackupCase):
             for node in nodes[1:]:
                 node.start()
             primary = wait_until(lambda: next((node for node in nodes if node.is_primary()), None), 60, nodes[0].log_tail)
-            wait_until(lambda: len(primary.status()["election"]["members"]) == 3, 60, "all nodes are members")
+            primary.wait_members(3)
             add_rows(primary.path("app.db"))
             self.assertEqual(count(primary.path("app.db")), 100 if recovering else 50)
             self.sync(primary)

@@ -43,7 +43,7 @@ class Branch(BackupCase):
 
     def test_branch_of_a_busy_database_is_one_commit_and_survives_the_primary(self):
         primary, replica = self.elected_pair(["--sync", "2"])
-        wait_until(lambda: len(primary.status()["election"]["members"]) == 2, 20, "both nodes are members")
+        primary.wait_members(2)
         execute(primary.path("app.db"), "PRAGMA journal_mode=wal; CREATE TABLE a(n); CREATE TABLE b(n);" + LARGE.format(10))
         committed, done = threading.Event(), threading.Event()
         errors = []

@@ -36,7 +36,7 @@ class LeaseLossWithoutImmutableFiles(ClusterCase):
     def start_writers(self, io, extra=()):
         """Returns the primary, the replica and the primary's connections. Each database has one committed row."""
         old, new = self.elected_pair(extra=["--io", io, "--replica-writes", "wait", *extra], ttl="5s", node_class=WithoutImmutableFiles)
-        wait_until(lambda: len(old.status()["election"]["members"]) == 2, 30, "two members")  # a sole member needs no store
+        old.wait_members(2)  # a sole member needs no store
         writers = {name: self.connection_process(old.path(name), timeout=0) for name in self.NAMES}
         writers["exclusive.db"].execute("PRAGMA locking_mode=EXCLUSIVE")
         for writer in writers.values():
@@ -127,7 +127,7 @@ class LostFiles(ClusterCase):
     def test_elected_primary_fetches_the_database_again(self):
         old, new = self.elected_pair(ttl="5s")
         create(old, "a.db")
-        wait_until(lambda: len(old.status()["election"]["members"]) == 2, 20, "both nodes are members")
+        old.wait_members(2)
         settled_position(old, new, "a.db")
         new.stop()
         old.kill()
@@ -235,7 +235,7 @@ class RoleChanges(ClusterCase):
     def test_forced_promotion_leads_without_an_incomplete_database(self):
         old, new = self.elected_pair()
         create(old, "a.db", "b.db")
-        wait_until(lambda: len(old.status()["election"]["members"]) == 2, 20, "both nodes are members")
+        old.wait_members(2)
         for name in ("a.db", "b.db"):
             settled_position(old, new, name)
         new.stop()

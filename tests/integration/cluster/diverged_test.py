@@ -211,7 +211,7 @@ class QuorumFailover(FilesCase):
 
     def start_cluster(self):
         self.old, *self.others = self.elected_trio("--sync", "quorum", "--sync-timeout", "60s", "--lease-ttl", "4s")
-        wait_until(lambda: len(self.old.status()["election"]["members"]) == 3, 30, "all nodes are members")
+        self.old.wait_members(3)
 
     def fail_over(self, force=False):
         """The other members have been killed. They elect a primary without the old one, which then returns."""
@@ -332,7 +332,7 @@ class FormerPrimaryWithoutForwarding(FilesCase):
     def lose_version(self, text):
         """Puts `text` into the file `a` on a primary that is alone, and freezes that node until it has a successor."""
         self.old, *others = self.elected_trio("--sync", "quorum", "--lease-ttl", "4s", writes=["--replica-writes", "reject"])
-        wait_until(lambda: len(self.old.status()["election"]["members"]) == 3, 30, "all nodes are members")
+        self.old.wait_members(3)
         write(self.old.path("a"), b"old")
         settle(self.old, *others)
         self.writer = self.enterContext(subprocess.Popen([sys.executable, "-Ic", WRITER, self.old.path("a"), text], bufsize=0,

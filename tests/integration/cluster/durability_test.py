@@ -375,7 +375,7 @@ class Response(StaticCase):
 class Elected(HeldCase):
     def held_pair(self, extra=()):
         nodes = self.elected_pair(["--sync", "quorum", *RESPONSE, *extra], node_class=ProxiedNode)
-        wait_until(lambda: len(nodes[0].status()["election"]["members"]) == 2, 20, "both nodes are members")
+        nodes[0].wait_members(2)
         for node in nodes:
             self.start_app(node)
         self.send(nodes[0], "POST", "/rows")

@@ -185,7 +185,7 @@ class Elected(EarlyRecoveryCase):
                 execute(node.path("tenants/7.db"), "CREATE TABLE IF NOT EXISTS t(x)")
             self.assertEqual(count(node.path("tenants/8.db")), 3)
 
-        wait_until(lambda: len(first.status()["election"]["members"]) == 2, 20, "both nodes are members")
+        first.wait_members(2)
         for node in second, first:
             node.promote()
             assert_withheld(node)
@@ -206,7 +206,7 @@ class Elected(EarlyRecoveryCase):
         primary, replica = self.elected_pair(["--backup", self.url(), *FAST, "--sync", "quorum"])
         self.assertIn("every database has been restored", primary.log_tail(1000))
         shell(replica, "sqlite3 tenants/0.db 'VACUUM INTO \"copy.db\"'")
-        wait_until(lambda: len(primary.status()["election"]["members"]) == 2, 20, "both nodes are members")
+        primary.wait_members(2)
         replica.promote()
         self.assertEqual(dump(replica.path("held.db")), self.content)
         self.assertEqual(self.run_in(replica, "sqlcipher secret.db \"PRAGMA key='k'; SELECT x FROM t\"").communicate(timeout=60)[0].split()[-1], "7")

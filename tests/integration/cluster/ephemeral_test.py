@@ -116,7 +116,7 @@ class Replacement(BucketCase):
         standby = self.server()
         self.await_member(standby, primary)
         standby.kill()
-        wait_until(lambda: len(primary.status()["election"]["members"]) == 1, 30, "the primary is the only member")
+        primary.wait_members(1)
         wait_until(lambda: not self.problems(primary), 30, lambda: self.problems(primary))
 
     def test_server_that_cannot_reach_its_predecessor_is_healthy_and_waits(self):

@@ -59,7 +59,7 @@ class OpenFiles(FilesBackupCase):
 
     def test_fsync_includes_other_files_and_names_where_only_the_primary_writes(self):
         primary, replica = self.elected_pair(["--sync", "2", "--sync-timeout", "1s", "--run-on", "primary"], node_class=NodeWithApplication)
-        wait_until(lambda: len(primary.status()["election"]["members"]) == 2, 20, "both nodes are members")
+        primary.wait_members(2)
         directory = os.open(primary.mount, os.O_RDONLY)
         self.addCleanup(os.close, directory)
         with open(primary.path("log"), "wb", buffering=0) as log, open(primary.path("other"), "wb") as other:
@@ -94,7 +94,7 @@ class OpenFiles(FilesBackupCase):
 
     def test_writer_stops_when_the_quorum_lacks_too_much(self):
         primary, replica = self.elected_pair(["--sync", "2", "--sync-timeout", "1s"])
-        wait_until(lambda: len(primary.status()["election"]["members"]) == 2, 20, "both nodes are members")
+        primary.wait_members(2)
         with open(primary.path("upload"), "wb", buffering=0) as upload:
             replica.suspend()
             self.expect_error(errno.EIO, lambda: [upload.write(b"x" * MB) for _ in range(20)])

@@ -80,7 +80,7 @@ class Follower(FollowerCase):
             wait_until(lambda: reader.execute("SELECT count(*) FROM t").fetchone()[0] == rows, 30, follower.log_tail)
 
         insert(nodes[0])
-        wait_until(lambda: len(nodes[0].status()["election"]["members"]) == 2, 20, "both nodes are members")
+        nodes[0].wait_members(2)
         nodes[1].promote()
         insert(nodes[1])
         follower.suspend()
@@ -247,7 +247,7 @@ class Staging(BackupCase):
         self.assertEqual([(dump(node.path("app.db")), read(node.path("upload"))) for node in nodes], [(content, b"file")] * 2)
         changed = add_rows(nodes[1].path("app.db"))
         self.sluice("backup", "verify", "--url", nodes[0].url)
-        wait_until(lambda: len(nodes[0].status()["election"]["members"]) == 2, 20, "both nodes are members")
+        nodes[0].wait_members(2)
         for node in nodes:
             self.wipe(node)
         again = self.node("again", extra=["--restore-from", self.url(), "--backup", f"file://{self.root}/staging"])

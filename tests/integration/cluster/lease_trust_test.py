@@ -40,7 +40,7 @@ class Bucket(ClusterCase):
 
     def check_forgeries(self, *flags, token=None):
         primary, replica = (self.member(number, *flags, token=token) for number in range(2))
-        wait_until(lambda: len(replica.status()["election"]["members"]) == 2, 60, "the record has both members")
+        replica.wait_members(2)
         primary.stop()
         replica.stop()
         for name, noun in (RECORD, "record"), (LEASE, "lease"):

@@ -257,7 +257,7 @@ class DamagedFiles(FilesCase):
     def test_every_node_gets_each_file_from_the_one_that_still_has_it(self):
         """Two members hold an election. The winner needs the other one's file, and reports that of the late member."""
         nodes = self.elected_trio("--sync", "quorum", "--lease-ttl", "3s")
-        wait_until(lambda: len(nodes[0].status()["election"]["members"]) == 3, 30, "all nodes are members")
+        nodes[0].wait_members(3)
         for node in nodes:
             write(node.path(node.name), b"good")
         assert_same_tree(nodes[2], *nodes[:2])

@@ -232,5 +232,5 @@ class FirstElection(ClusterCase):
             self.addCleanup(node.close)
             node.start()
         primary = wait_until(lambda: next((node for node in nodes if node.is_primary()), None), 60, "a node leads")
-        wait_until(lambda: len(primary.status()["election"]["members"]) == 3, 30, primary.log_tail)
+        primary.wait_members(3)
         self.assertNotIn("adding the member", primary.log_tail(200))

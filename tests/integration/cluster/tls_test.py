@@ -237,7 +237,7 @@ class ChangeToTls(TlsCase):
             self.addCleanup(node.close)
             node.start()
             node.wait_ready()
-        wait_until(lambda: len(nodes[0].status()["election"]["members"]) == 3, 30, "all nodes are members")
+        nodes[0].wait_members(3)
         return nodes
 
     def test_member_counts_in_an_election_right_after_its_change(self):
