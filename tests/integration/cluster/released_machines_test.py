@@ -114,8 +114,8 @@ class MachineCase(ClusterCase):
             return [[update["name"], update["time_ms"]] for update in json.load(response)["backups"][0].get("updates", [])]
 
 
-class ConfigurationsCase(MachineCase):
-    """What every version has written."""
+class Machine01(MachineCase):
+    version = "0.1"
 
     def setUp(self):
         super().setUp()
@@ -150,6 +150,7 @@ class ConfigurationsCase(MachineCase):
         for source in None, "init/single/server":
             if source:
                 shutil.copytree(f"{self.root}/{source}", "/etc/sluice", dirs_exist_ok=True)
+                shutil.copy(f"{self.root}/init/single/backup.key", "/etc/sluice")  # version 0.1 leaves this to the operator
             self.systemd.run("start", "sluice.service")
             content = add_rows("/srv/databases/app.db")
             if source:
@@ -160,8 +161,10 @@ class ConfigurationsCase(MachineCase):
         self.assertEqual(dump(f"{self.root}/app.db"), content)
 
 
-class InstancesCase(ConfigurationsCase):
+class Machine02(Machine01):
     """Version 0.2 has added `protect`, volumes, named points and arguments.json."""
+
+    version = "0.2"
 
     def restored(self, *arguments):
         shutil.rmtree(output := f"{self.root}/restored", ignore_errors=True)
@@ -245,8 +248,10 @@ class InstancesCase(ConfigurationsCase):
         self.assertEqual(list(Path("/var/lib/sluice-volumes/notes/data").glob("lost+found/*")), [])
 
 
-class UpdatesCase(InstancesCase):
+class Machine03(Machine02):
     """Version 0.3 has added updates and settings."""
+
+    version = "0.3"
 
     def test_stored_drop_in_records_an_update(self):
         with open("/srv/ledger", "a", encoding="ascii") as program:
@@ -278,11 +283,3 @@ class UpdatesCase(InstancesCase):
         self.assertEqual(describe(SETTINGS), self.expected["settings"])
         self.assertEqual(self.updates(), self.expected["updates"])
         self.systemd.run("stop", NODE_UNIT)
-
-
-class Machine02(InstancesCase):
-    version = "0.2"
-
-
-class Machine03(UpdatesCase):
-    version = "0.3"
