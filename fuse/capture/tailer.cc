@@ -229,8 +229,9 @@ bool Tailer::go_idle(Entry& entry) {
   const std::shared_ptr<File> unlinked =
       err == ENOENT ? entry.database->pipeline().files().share_wal() : nullptr;
   if (err != 0 && unlinked == nullptr) return err != ENOENT;
-  const std::string path = confined::descriptor_path(err == 0 ? wal.get() : unlinked->fd());
-  const int watch = ::inotify_add_watch(inotify_.get(), path.c_str(), IN_MODIFY | IN_ONESHOT);
+  const int fd = err == 0 ? wal.get() : unlinked->fd();
+  const int watch =
+      ::inotify_add_watch(inotify_.get(), confined::descriptor_path(fd).c_str(), IN_MODIFY | IN_ONESHOT);
   if (watch < 0) {
     LOG_WARN("{}: cannot watch its WAL (errno {}), so it is polled; check fs.inotify.max_user_watches",
              entry.database->name(), errno);
