@@ -34,6 +34,7 @@ Result<void> renew_drop_ins_of(const std::string& service, const std::string& di
 }  // namespace
 
 Result<void> check_service_start(const std::string& service) {
+  if (!service.ends_with(".service")) return note_service_start(Instance{service});  // from a drop-in of 0.3
   return check_start(*real_systemd(std::chrono::seconds(10)), service, [&service] {
     for (const Instance& instance : installed_instances()) {
       if (!path_exists(instance.service_drop_in(service))) continue;
