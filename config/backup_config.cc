@@ -18,8 +18,10 @@ Message set_backup_urls(Config& c, const std::string& v) {
   c.backup.first_url = v.substr(0, v.find('\n'));
   std::istringstream lines(v);
   for (std::string url; std::getline(lines, url);) {
-    auto location = backup::parse_root_url(url);
+    // Versions 0.2 and 0.3 wrote a volume's folder after the endpoint.
+    auto location = c.volume ? backup::Location::parse(url) : backup::parse_root_url(url);
     if (location.has_error()) return location.error().message;
+    location->is_root = true;
     c.backup.locations.push_back(std::move(*location));
   }
   return std::nullopt;

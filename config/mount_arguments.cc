@@ -59,6 +59,8 @@ Result<Config> make_config(MountArguments arguments) {
     std::string yaml = *arguments.config_text;
     if (!arguments.no_expand) yaml = expand_environment(yaml, lookup_environment);
     errors = load_yaml(yaml, config);
+    if (!errors.empty() && config.volume)
+      errors = load_yaml(yaml, config);  // `backup.url` depends on `volume`
     // Further checks would miss the settings that the file does have.
     if (errors.size() == 1 && errors.front().key.empty())
       return make_error(Errc::invalid_argument, format_errors(arguments.config_file, errors));
