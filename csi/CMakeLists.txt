@@ -23,5 +23,6 @@ add_executable(sluice-csi claim.cc claim_driver.cc container.cc dead_mounts.cc d
 set_source_files_properties(main.cc services.cc PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 target_compile_definitions(sluice-csi PRIVATE SLUICE_VERSION="${PROJECT_VERSION}")
 target_link_libraries(sluice-csi PRIVATE sluice_base sluice_net sluice_csi_proto Boost::json)
+target_compile_options(sluice-csi PRIVATE -Wno-cpp)  # Debian's Abseil includes <ciso646>
 target_link_options(sluice-csi PRIVATE ${SLUICE_OWN_RUNTIME})
 set_target_properties(sluice-csi PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}")
