@@ -111,6 +111,8 @@ def run_tests(part, regex, outcome):
         outcome.not_run = [test.name for test in tests]
         # The bounds on elapsed time do not allow for a sanitizer or an emulator.
         ctest.run_tests(part, tests, outcome.add, checks_timing=part.build == GATE.build)
+    elif part.build and not regex:
+        outcome.failed.append("(it selects no test)")
     if not regex and not run_commands(part.finally_run):
         outcome.failed.append("(its last commands)")
 
