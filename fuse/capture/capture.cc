@@ -622,6 +622,11 @@ std::optional<int> CaptureImpl::limit_name(const Op& op, FunctionRef<int()> perf
 
 int CaptureImpl::run(const Op& op, FunctionRef<int()> perform) {
   if (const auto rc = limit_name(op, perform)) return *rc;
+  // I24. By now, SQLite has removed a journal or a WAL that it cannot use.
+  if (op.kind == OpKind::write && op.file == FileKind::database && !op.unlinked)
+    if (const std::string name(op.database); !context_.store.is_logged(name))
+      if (const int refusal = refusal_of_name(storage::check_side_files(context_.store, name)))
+        return refusal;
   const bool removes_database = op.kind == OpKind::unlink && op.file == FileKind::database;
   if (op.kind == OpKind::rename || removes_database) {
     MutexLock lock(rename_mutex_);
@@ -791,6 +796,11 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   if (source != nullptr)
     ignore_error(source->scheduler().capture_and_sync(false), "the rename copes with uncaptured commits");
   const std::vector<DatabasePtr> sources = op.file == FileKind::database ? std::vector{source} : moved;
+  // I23: the rename opens the files again, and would adopt a foreign WAL.
+  const auto is_changed = [](const DatabasePtr& one) {
+    return one->pipeline().check_backing_files().has_error();
+  };
+  if (std::ranges::any_of(sources, is_changed)) return EIO;
   const DatabasePtr receiver = owner_of_side_file(to);
   const DatabasePtr target = op.replaces ? find(to) : nullptr;
   const bool discards_wal = target != nullptr && target->leftover_wal().exists();

@@ -338,6 +338,8 @@ Result<bool> CapturePipeline::capture_if_unlocked(int probe) {
 }
 
 Result<void> CapturePipeline::capture_at_stop() {
+  // I23: before the files are opened again, which would adopt a foreign WAL.
+  ignore_error(check_backing_files(), "no change set builds on that change, and close() reports it");
   TRY(open_files());
   MutexLock lock(mutex_);
   TRY(check_health_locked());

@@ -200,7 +200,11 @@ Result<void> WalCapture::capture_live(const IndexState& index, Trigger trigger) 
     return rescan("the last captured WAL frame was replaced by another");
   }
   const Result<void> read = frames_.read_batch(live.mx_frame, live.frame_checksum);
-  if (read.has_error()) return read.error().code == Errc::corrupt ? rescan(read.error().message) : read;
+  if (read.has_error()) {
+    if (read.error().code != Errc::corrupt) return read;
+    unchained_ = live.salts;
+    return rescan(read.error().message);
+  }
   return commit_batch(trigger);
 }
 
@@ -314,7 +318,7 @@ Result<void> WalCapture::verify_chain(const sqlite::WalHeader& header) {
   } else {
     TRY_ASSIGN(const bool repairable, note_unsalted(scan));
     if (repairable) return {};
-    if (was_published) chain_ = Chain::broken;
+    if (was_published && unchained_ != position.salts) chain_ = Chain::broken;
   }
   return rescan(fmt::format("its WAL is valid up to frame {} only, but frame {} was captured", scan.end.frame,
                             position.frame));

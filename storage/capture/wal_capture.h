@@ -141,6 +141,8 @@ class WalCapture {
   /// What is known of the checksum chain up to the cursor.
   enum class Chain { scanned, logged, published, broken };
   Chain chain_ = Chain::scanned;
+  std::optional<sqlite::Salts>
+      unchained_;                    ///< of a generation in which a client has published wrong checksums
   bool may_be_unpublished_ = false;  ///< after a hot restart, until restore_pending() has seen the wal-index
   bool all_backfilled_ = false;
   bool writers_excluded_ = false;

@@ -32,7 +32,8 @@ class WalSeal {
     sqlite::Salts salts;
     std::pair<time_t, long> time;
   };
-  Stamp read_stamp() const;
+  /// nullopt if the WAL cannot be read now.
+  std::optional<Stamp> read_stamp() const;
 
   const CaptureContext& context_;
   const DatabaseFiles& files_;

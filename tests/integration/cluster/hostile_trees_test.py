@@ -5,6 +5,7 @@ import errno
 import os
 import random
 import shutil
+import sqlite3
 import stat
 import subprocess
 
@@ -209,6 +210,8 @@ class Names(TreeCase):
         shutil.copyfile(outside, primary.path("moved.db"))
         self.assertRaises(PermissionError, os.rename, primary.path("moved.db"), primary.path("b.db"))
         self.assertIn("rename that first", primary.log_tail())
+        self.assertRaises(sqlite3.Error, add_rows, primary.path("c.db"), journal_mode="off")
+        os.unlink(primary.path("c.db"))
         self.assert_backup_has(primary, expected)
         primary.stop()
         primary.start()
