@@ -341,8 +341,8 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   // Recovery writes the files, and may replace them, so an outside SQLite must be found before it.
   for (const auto& database : store_->list())
     if (!is_hot_restart_ && !database->deleted()) TRY(store_->guard().probe(database->name()));
-  const std::vector<std::string> changed_offline =
-      store_->last_role() == Role::replica ? find_changed_since_stop(*store_) : std::vector<std::string>();
+  const std::vector<std::string> suspects =
+      store_->last_role() == Role::replica ? find_suspects(*store_) : std::vector<std::string>();
   if (store_->manifest().empty()) TRY(storage::check_adopted_tree(store_->fs_dir(), store_->options()));
   if (!is_hot_restart_) TRY(storage::delete_replaced_databases(*store_));
   TRY_ASSIGN(const std::vector<std::string> undecided_files, storage::adopt_files(*store_, is_hot_restart_));
@@ -358,7 +358,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, refused));
   const Role role = plan.role;
   TRY(guard_databases(*store_));
-  for (const std::string& name : changed_offline) store_->guard().suspect(name);
+  for (const std::string& name : suspects) store_->guard().suspect(name);
   observe_store();
   files_ = std::make_unique<NodeFiles>(file_sources());
   parts_ = std::make_unique<NodeParts>(NodeParts{config_, sync_, hostname_, *secrets_, descriptors_, *store_,
@@ -450,7 +450,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   record_->start();
   if (alerter_) alerter_->start();
   has_started_ = true;
-  if (!changed_offline.empty()) maintenance_.schedule("", monotonic_now());
+  if (!suspects.empty()) maintenance_.schedule("", monotonic_now());
   LOG_INFO("{} {} serves {} from {}, API on {}", role == Role::primary ? "primary" : "replica", hostname_,
            config_.mountpoint, config_.data_dir,
            http_->port() != 0 ? fmt::format("port {}", http_->port()) : config_.listen);
@@ -636,34 +636,40 @@ void NodeImpl::maintain() {
 
 // I23. A capture checks its database too, but an idle one and a replica have none.
 void NodeImpl::check_backing_files() {
-  const std::shared_ptr<PrimaryRole> primary = roles_->primary();
-  const std::map<std::string, ScrubStatus> scrubbed = scrubber_.status();
+  const std::shared_ptr<ServingRole> role = roles_->now();
   for (const auto& database : store_->list()) {
     const std::string& name = database->name();
     if (stopping_) return;
-    if (primary != nullptr) {
-      if (store_->guard().is_suspect(name))
-        ignore_error(primary->capture().capture_now(name), "a database that stops reports that itself");
+    if (role->role() == Role::primary) {
+      role->observer().side_files().has_foreign_change(name);  // a database that stops reports that itself
       continue;
     }
-    auto report = value_or(compare_suspect(*store_, name, until_stop()), std::nullopt, "the suspicion stays");
-    if (const auto last = scrubbed.find(name);
-        !report && last != scrubbed.end() && last->second.bad_pages != 0)
+    const auto compared = compare_suspect(*store_, name, until_stop());
+    if (compared.has_error()) continue;
+    std::optional<VerifyReport> report = *compared;
+    if (!report && scrubber_.is_damaged(name))
       if (const auto again = verify_database(*database, until_stop()); again.has_value()) report = *again;
     if (!report) continue;
-    scrubber_.record(name, *report);
-    if (!report->ok()) roles_->now()->scrub_found(name, *report);
+    const bool was_intact = scrubber_.record(name, *report);
+    if (!report->ok()) {
+      role->scrub_found(name, *report);
+    } else if (!was_intact) {
+      ignore_error(store_->markers().remove(storage::Marker::foreign_change, name), "it costs a comparison");
+    }
   }
 }
 
 // I23. The maintenance asks for the repair, because the applier may be waiting for this client's request.
 bool NodeImpl::has_damaged_copy(const std::string& name) {
+  constexpr auto kRepairCheck = std::chrono::milliseconds(500);
+  if (scrubber_.is_damaged(name)) {
+    if (has_started_) maintenance_.schedule("", deadline_in(kRepairCheck));
+    return true;
+  }
   const Result<std::optional<VerifyReport>> report = compare_suspect(*store_, name, until_stop());
   if (report.has_error()) return true;
-  if (!*report) return false;
-  const bool was_intact = scrubber_.record(name, **report);
-  if ((*report)->ok()) return false;
-  if (was_intact) {
+  if (!*report || (*report)->ok()) return false;
+  if (scrubber_.record(name, **report)) {
     LOG_ERROR("{}: another program has changed its backing file; reads fail until the repair", name);
     if (has_started_) maintenance_.schedule("", monotonic_now());
   }
@@ -835,6 +841,7 @@ Result<void> NodeImpl::upgrade() {
     return make_error(Errc::unsupported,
                       "hot restart is off on this node (--hot-restart); stop it and start the new version");
   TRY(backup::read_key_file(config_.backup.key_file));
+  check_backing_files();  // I23: the next process takes the files as it finds them
   return ::kill(::getpid(), SIGUSR2) == 0 ? Result<void>() : errno_error("kill", errno);
 }
 
@@ -1203,6 +1210,7 @@ Result<void> NodeImpl::stop() {
   stamper_.stop();
   observer_.set_publisher(nullptr);
   const bool is_synced = store_ && store_->manifest_file().sync().has_value();
+  if (role && role->role() == Role::replica) note_suspects(*store_);
   if (is_synced && role) storage::note_files_stopped(*store_);
   if (config_.volume && has_started_ && first.has_value()) keep(VolumeFiles(*store_).note_clean_stop());
   pool_.stop();

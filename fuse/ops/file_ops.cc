@@ -355,7 +355,8 @@ bool FileOps::allows_read(const NodeView& node, HandleId handle, std::size_t siz
   return false;
 }
 
-void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset) {
+void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset,
+                   bool is_compared) {
   const auto node = open_nodes_.find_node(id);
   if (!node) return request.error(ESTALE);
   if (node->kind == FileKind::virtual_file) {
@@ -380,11 +381,10 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
   if (fence_.is_stale(id) && !fence_.is_intact(*node)) return request.error(ESTALE);
   if (err != 0) return request.error(err);
   // I23. After the read, because the change can come at any moment.
-  if (node->kind == FileKind::database && p_.store != nullptr &&
+  if (node->kind == FileKind::database && p_.store != nullptr && !is_compared &&
       p_.store->guard().is_written(node->file->fd.get()) && !p_.own_threads.contains(request.thread_id()))
-    return after_comparison(
-        std::move(request), node->names->path,
-        [bytes = Bytes(buffer.data(), buffer.data() + done)](Request r) { r.data(bytes); });
+    return after_comparison(std::move(request), node->names->path,
+                            [=, this](Request r) { read(std::move(r), id, handle, size, offset, true); });
   request.data(buffer.first(done));
 }
 

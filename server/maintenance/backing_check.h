@@ -10,8 +10,11 @@
 
 namespace sluice::server {
 
-/// The databases whose files have changed since a clean stop. Call it before storage::adopt_files().
-std::vector<std::string> find_changed_since_stop(storage::Store& store);
+/// The databases that the previous process suspected, and those whose files have changed since its clean
+/// stop. Call it before storage::adopt_files().
+std::vector<std::string> find_suspects(storage::Store& store);
+/// Passes the guard's suspicions to the next process.
+void note_suspects(storage::Store& store);
 
 /// Compares the database with its checksums if the guard suspects its file, and otherwise returns nullopt.
 /// The suspicion stays while pages are wrong, so that a promotion before their repair finds it too. Blocks.

@@ -31,6 +31,12 @@ std::map<std::string, ScrubStatus> Scrubber::status() const {
   return status_;
 }
 
+bool Scrubber::is_damaged(const std::string& name) const {
+  MutexLock lock(mutex_);
+  const auto found = status_.find(name);
+  return found != status_.end() && found->second.bad_pages != 0;
+}
+
 bool Scrubber::record(const std::string& name, const VerifyReport& report) {
   MutexLock lock(mutex_);
   ScrubStatus& status = status_[name];

@@ -41,6 +41,8 @@ class Scrubber {
              DamagedFile damaged_file = {});
   void stop() { scheduler_.join(); }
   std::map<std::string, ScrubStatus> status() const EXCLUDES(mutex_);
+  /// True if the last comparison has found damage.
+  bool is_damaged(const std::string& name) const EXCLUDES(mutex_);
   /// Records the result of a comparison, whoever has made it. Returns true if the previous one found no
   /// damage.
   bool record(const std::string& name, const VerifyReport& report) EXCLUDES(mutex_);

@@ -285,6 +285,9 @@ Result<void> ReplicaRole::repair(const std::string& name, const std::vector<Pgno
 }
 
 void ReplicaRole::scrub_found(const std::string& name, const VerifyReport& report) {
+  // Another request would start a running repair again.
+  if (const auto database = replica_->find_open(name); database != nullptr && database->damaged() != 0)
+    return;
   const auto asked = ask_for_pages(name, report.bad_pages);
   if (asked.has_error()) LOG_ERROR("{}: repair: {}", name, asked.error().to_string());
 }

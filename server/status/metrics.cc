@@ -103,9 +103,9 @@ void add_database(Families& m, const DatabaseStatus& d) {
   m.gauge("sluice_db_orphans", "Processes of an earlier mount that were fenced off.", db, d.orphans.size());
   if (d.resync.phase != replication::ResyncProgress::Phase::none) add_resync(m, db, d.resync);
   if (d.scrub) {
-    m.gauge("sluice_scrub_timestamp_seconds", "When the last scrub of the database ended.", db,
+    m.gauge("sluice_scrub_timestamp_seconds", "When the last check of the database's pages ended.", db,
             to_seconds(d.scrub->ended_ms));
-    m.gauge("sluice_scrub_bad_pages", "Pages that the last scrub found damaged.", db, d.scrub->bad_pages);
+    m.gauge("sluice_scrub_bad_pages", "Pages that the last check found damaged.", db, d.scrub->bad_pages);
     m.counter("sluice_scrub_bad_pages_total", "Pages found damaged since the node started.", db,
               d.scrub->bad_total);
   }

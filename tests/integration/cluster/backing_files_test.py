@@ -255,6 +255,23 @@ class ProgramsWithoutLocks(BackingCase):
             shutil.copyfile(old, backing(primary) + "-wal")
         self.assert_refused_until_restart(primary, 150)
 
+    def test_old_wal_before_a_clean_stop(self):
+        primary = self.backed_up()
+        old = self.old_wal(primary)
+        with as_root():
+            shutil.copyfile(old, backing(primary) + "-wal")
+        primary.stop()
+        primary.start()
+        self.assert_backup_equals(primary, 150)
+
+    def test_old_wal_before_a_rename(self):
+        primary = self.backed_up()
+        old = self.old_wal(primary)
+        with as_root():
+            shutil.copyfile(old, backing(primary) + "-wal")
+        self.assertRaises(OSError, os.rename, primary.path("app.db"), primary.path("new.db"))
+        self.assert_refused_until_restart(primary, 150)
+
     def test_old_wal_over_a_leftover_one(self):
         primary = self.backed_up()
         old = self.old_wal(primary)
@@ -337,6 +354,18 @@ class ProgramsWithoutLocks(BackingCase):
         def overwrite(replica, changed):
             with open(changed, "rb") as source, open(backing(replica), "r+b") as file:
                 file.write(source.read())
+        self.check_replica_serves_no_other_rows(overwrite)
+
+    def test_replica_that_restarts_after_the_change(self):
+        def overwrite(replica, changed):
+            replica.stop()  # so that the file has all pages
+            replica.start()
+            with as_root(), open(changed, "rb") as source, open(backing(replica), "r+b") as file:
+                size = os.fstat(file.fileno()).st_size
+                file.seek(source.seek(4096))
+                file.write(source.read(size - 4096))
+            replica.stop()
+            replica.start()
         self.check_replica_serves_no_other_rows(overwrite)
 
     def test_replica_with_a_replaced_file(self):

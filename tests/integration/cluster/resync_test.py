@@ -104,6 +104,8 @@ class Resync(ClusterCase):
         replica.stop()
         for page in pages:
             flip(replica, "a.db", page)
+        with as_root():
+            os.utime(os.path.join(replica.data, "files-stopped"))  # a failing disk leaves no later time
         replica.start()
         replica.wait_ready()
 
