@@ -330,7 +330,7 @@ class Completion(FilesCase):
         reader = self.connection_process(path)
         reader.execute("BEGIN", "SELECT count(*) FROM t")  # prevents a backfill while there is space
         query(replica.path(DATABASE), "INSERT INTO t(text) VALUES(randomblob(12000000))")
-        filler = fill_disk(data)
+        fill_disk(data)
         reader.kill()
         moved = subprocess.run(["mv", path, path + "-wal", self.root], capture_output=True, text=True, timeout=60, check=False)
         self.assertIn(os.strerror(errno.EIO), moved.stderr)
@@ -339,9 +339,8 @@ class Completion(FilesCase):
         self.assertRaisesRegex(OSError, os.strerror(errno.EIO), shutil.copy, path, self.root)  # uses sendfile(2)
         with open(path, "rb", buffering=0) as file:
             self.assertEqual(file.read(6), b"SQLite")
-        with as_root():
-            os.truncate(filler, os.path.getsize(filler) - (256 << 10))  # the first connection needs room for its wal-index
-        with contextlib.closing(connect(f"file:{path}?mode=ro", uri=True)) as db:
+        # The first connection would need room to rebuild a shared wal-index.
+        with contextlib.closing(connect(f"file:{path}?mode=ro&readonly_shm=1", uri=True)) as db:
             self.assertEqual(db.execute("SELECT count(*) FROM t").fetchall(), [(101,)])
 
     def test_move_from_a_full_primary_keeps_its_source(self):
