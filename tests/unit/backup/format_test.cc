@@ -58,7 +58,7 @@ TEST(BackupFormat, HeaderHasTheDocumentedLayout) {
   ltx::Header former = DatabasePoint{Txid(5), 0x66, 512, 1, origin}.to_header(Txid(1));
   former.reserved[0] = std::byte{3};
   store_be<std::uint16_t>(former.reserved.data() + 6, 0x0a8a);
-  EXPECT_EQ(DatabasePoint::from_header(former).value().origin->kind, PointKind::deletion) << "version 3";
+  EXPECT_EQ(DatabasePoint::from_header(former).value().kind(), PointKind::deletion) << "version 3";
   EXPECT_EQ(hex(ByteView(image).subspan(100, 13)),
             "00000001"
             "0000"

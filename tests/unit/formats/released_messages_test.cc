@@ -179,7 +179,7 @@ TEST(ReleasedMessages, Frames) {
   ASSERT_TRUE(piece.has_value());
   expect_released("frame.NameRequest.write", encode(*piece));
   // The released Hello has a field that is reserved now.
-  const auto hello = decode(as_bytes(net::from_base64(released("frame.Hello", "")).value()));
+  const auto hello = decode(as_bytes(net::from_base64(released("frame.Hello", "")).value_or("")));
   ASSERT_TRUE(hello.has_value());
   const Hello expected{1, 2, NodeId(3), "host", Epoch(4), Epoch(5), "url", false, {}, {{"*.db"}}, {8, 9}};
   EXPECT_EQ(encode(*hello), encode({expected}));
