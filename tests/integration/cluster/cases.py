@@ -94,7 +94,7 @@ class ClusterCase(unittest.TestCase):
         """Returns a ConnectionProcess that has opened `path`, a file name or a URI. `options` go to python_client()."""
         connection = ConnectionProcess(python_client(path, **options), user)
         self.addCleanup(connection.kill)
-        connection.execute("SELECT 1")
+        connection.execute("PRAGMA busy_timeout")  # unlike any SELECT, it reads no page
         return connection
 
     def file(self, name, content=""):

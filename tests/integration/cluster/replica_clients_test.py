@@ -96,10 +96,8 @@ class RollbackSettings(ClusterCase):
         self.replica.export("a.db", copy)
         for option, locking in (("", "EXCLUSIVE"), ("nolock=1", "NORMAL")):
             statements = (f"PRAGMA locking_mode={locking}", "SELECT count(*) FROM t")
-            # The setting must precede the first statement, for which recent versions of SQLite read the file.
-            with self.assertRaises(sqlite3.OperationalError), contextlib.closing(
-                    connect(f"file:{self.replica.path('a.db')}?{option}", uri=True, timeout=0.1)) as db:
-                db.executescript(";".join(statements))
+            with self.assertRaises(sqlite3.OperationalError):
+                self.connection_process(f"file:{self.replica.path('a.db')}?{option}", timeout=0.1).execute(*statements)
             self.assertEqual(self.connection_process(f"file:{copy}?{option}").execute(*statements), [(10,)])
         fill(self.db, 10, 10)
         settled_position(self.primary, self.replica, "a.db")
