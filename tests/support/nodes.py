@@ -290,16 +290,16 @@ class Node:
         """Returns the worker's pid, or None during a restart."""
         return child_of(self.process.pid, "mount")
 
-    def kill_worker(self, number=signal.SIGKILL, waits=True):
-        """Signals the worker and returns its pid, or None if no worker is running. After SIGKILL, the worker has ended on return."""
+    def kill_worker(self, number=signal.SIGKILL):
+        """Signals the worker and returns its pid, or None if no worker is running. After SIGKILL, it waits for the worker's end."""
         pid = self.worker()
         if pid is not None:
             try:
                 os.kill(pid, number)
             except ProcessLookupError:
                 return None
-            if number == signal.SIGKILL and waits and not has_exited(pid, 30):
-                raise TestFailure(f"{self.name}: the worker {pid} survives SIGKILL")
+            if number == signal.SIGKILL:  # a worker that waits for its own mount ends only when its successor has answered
+                wait_until(lambda: has_exited(pid, 0.01) or self.worker() not in (None, pid), 30, f"{self.name}: the worker {pid} ends")
         return pid
 
     def suspend(self):
