@@ -51,7 +51,7 @@ def report_of(part):
     return Path(part.build, f"{part.name}.xml")
 
 
-def run_tests(part, tests, on_result, checks_timing=False):
+def run_tests(part, tests, on_result, checks_timing=False, **variables):
     """Runs the tests, shows CTest's output, and calls on_result(test, result) as each one ends.
 
     The result is "passed", "failed" or "skipped". Returns whether CTest reports success.
@@ -60,7 +60,7 @@ def run_tests(part, tests, on_result, checks_timing=False):
     report_of(part).unlink(missing_ok=True)
     options = ["--output-on-failure", "--output-junit", report_of(part).name, f"-j{SLOTS_PER_CORE * len(os.sched_getaffinity(0))}",
                "-I", "0,0,0," + ",".join(map(str, by_number))]
-    environment = {**os.environ, **({"SLUICE_CHECK_TIMING": "1"} if checks_timing else {})}
+    environment = {**os.environ, **variables, **({"SLUICE_CHECK_TIMING": "1"} if checks_timing else {})}
     with subprocess.Popen(command(part, *options), env=environment, stdout=subprocess.PIPE, text=True, errors="replace") as process:
         try:
             for line in process.stdout:

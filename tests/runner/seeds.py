@@ -3,8 +3,8 @@
 import os
 import random
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from unittest import mock
 
 import ctest
 from parts import Part
@@ -19,8 +19,7 @@ def run_with_seed(tests, seed):
     """Returns the names of the tests that have not passed."""
     print(f"run: SLUICE_SEED={seed}", flush=True)
     left = {test.name for test in tests}
-    with mock.patch.dict(os.environ, SLUICE_SEED=str(seed)):
-        ctest.run_tests(ALL_TESTS, tests, lambda test, result: result == "passed" and left.remove(test.name))
+    ctest.run_tests(ALL_TESTS, tests, lambda test, result: result == "passed" and left.remove(test.name), SLUICE_SEED=str(seed))
     return sorted(left)
 
 
@@ -44,7 +43,14 @@ def run_fixed_seeds():
     lines = [line.split() for line in FIXED_SEEDS.read_text(encoding="ascii").splitlines() if line and not line.startswith("#")]
     if unknown := [name for name, _ in lines if name not in tests]:
         sys.exit(f"run: {FIXED_SEEDS} names the test {unknown[0]}, which does not exist")
-    failed = [f"{name} {seed}" for name, seed in lines if run_with_seed([tests[name]], seed)]
+    # The simulator keeps its own time, so only its runs may share the machine.
+    simulated = [line for line in lines if line[0].startswith("sim.")]
+
+    def fails(line):
+        return " ".join(line) if run_with_seed([tests[line[0]]], line[1]) else None
+    with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+        outcomes = list(pool.map(fails, simulated))
+    failed = [line for line in outcomes + [fails(line) for line in lines if line not in simulated] if line]
     for line in failed:
         print(f"run: failed: {line}")
     return not failed
