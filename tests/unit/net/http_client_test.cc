@@ -315,13 +315,13 @@ TEST_F(HttpClientTest, RejectsOversizedResponses) {
 }
 
 TEST_F(HttpClientTest, StreamDeliversLinesAsTheyArrive) {
-  std::atomic<int> seen = 0;
-  handler_ = [&](const FakeRequest& request) {
+  const auto seen = std::make_shared<std::atomic<int>>(0);  // the server's thread can outlive the test
+  handler_ = [seen](const FakeRequest& request) {
     FakeResponse response;
     response.body = "one\r\ntw";
-    response.more = [&seen, &request, n = 0]() mutable -> std::optional<std::string> {
+    response.more = [seen, &request, n = 0]() mutable -> std::optional<std::string> {
       // The rest is sent only when the first line has arrived.
-      while (seen == 0 && request.alive()) std::this_thread::sleep_for(milliseconds(1));
+      while (*seen == 0 && request.alive()) std::this_thread::sleep_for(milliseconds(1));
       if (++n == 1) return "o\n\nlast";
       return std::nullopt;
     };
@@ -332,7 +332,7 @@ TEST_F(HttpClientTest, StreamDeliversLinesAsTheyArrive) {
   std::vector<std::string> lines;
   const auto collect = [&](std::string_view line) {
     lines.emplace_back(line);
-    ++seen;
+    ++*seen;
     return true;
   };
   const auto all = client_->stream(request, in(seconds(20)), collect);
@@ -344,7 +344,7 @@ TEST_F(HttpClientTest, StreamDeliversLinesAsTheyArrive) {
                   ->stream(request, in(seconds(20)),
                            [&](std::string_view line) {
                              lines.emplace_back(line);
-                             ++seen;
+                             ++*seen;
                              return lines.size() < 2;
                            })
                   .has_value());
