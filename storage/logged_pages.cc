@@ -19,9 +19,8 @@ Result<void> for_each_logged_page(const Database& database, ltx::PageVisitor vis
   return status;
 }
 
-OverwrittenPages digest_logged_pages(Database& database) {
+OverwrittenPages digest_logged_pages(const Database& database, const PageChecksums& checksums) {
   OverwrittenPages pages;
-  const PageChecksums& checksums = database.checksums();
   const Result<void> read = for_each_logged_page(database, [&](Pgno pgno, ByteView page) {
     // A digest costs far more than a checksum, and most versions are obsolete.
     const Checksum present = checksums.get(pgno);

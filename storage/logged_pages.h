@@ -11,7 +11,7 @@ Result<void> for_each_logged_page(const Database& database, ltx::PageVisitor vis
 
 /// The digests of the present pages, as far as the change log still has them; none if the log is damaged.
 /// After a crash or the loss of a WAL, they expose an earlier version that was crafted to have the same
-/// checksum. Requires the commit lock.
-OverwrittenPages digest_logged_pages(Database& database) NO_THREAD_SAFETY_ANALYSIS;
+/// checksum. `checksums` are the database's, under its commit lock.
+OverwrittenPages digest_logged_pages(const Database& database, const PageChecksums& checksums);
 
 }  // namespace sluice::storage

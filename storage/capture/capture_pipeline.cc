@@ -702,6 +702,7 @@ Result<void> CapturePipeline::capture_unjournaled() {
 
 Result<void> CapturePipeline::capture_deletion() NO_THREAD_SAFETY_ANALYSIS {  // mutex_ is the commit lock
   format_.file_removed();
+  rescans_.clear(Rescan::unobserved);
   context_.store.guard().release(name());
   if (database_->page_count() == 0) return {};
   const auto none = [](Pgno) -> Result<ByteView> {

@@ -3,6 +3,7 @@
 #include <sys/statvfs.h>
 
 #include "base/log.h"
+#include "storage/logged_pages.h"
 #include "storage/ltx/checksum.h"
 
 namespace sluice::storage {
@@ -78,17 +79,32 @@ std::uint64_t spare_bytes(const std::string& directory) {
 }
 
 Result<std::optional<Pos>> append_to_log(Database& database, const CommitInput& input,
-                                         const PipelineOptions& options, NodeId node,
-                                         std::uint64_t base_bytes) REQUIRES(database.commit_mutex()) {
-  const bool is_new = database.pos().txid == Txid(0);
+                                         const PipelineOptions& options, NodeId node, bool is_too_large)
+    REQUIRES(database.commit_mutex()) {
   const bool is_branch = database.deleted() && input.commit != 0 && !database.branched_from().empty();
-  if (is_branch || (is_new && std::uint64_t{input.commit} * input.page_size > base_bytes))
-    return rebase(database, input, options);
+  if (is_branch || is_too_large) return rebase(database, input, options);
   auto made = database.commit(input, options.epoch, node);
   if (made.has_value() || made.error().code != Errc::not_found || input.commit == 0) return made;
   TRY_ASSIGN(const bool restored, restore_checksums(database, input));
   if (restored) return database.commit(input, options.epoch, node);
   return rebase(database, input, options);
+}
+
+// A copy in the log must not fill the disk on which a recovery has just placed the database.
+bool is_too_large_to_log(const CaptureContext& context, const CommitInput& input) {
+  return std::uint64_t{input.commit} * input.page_size >
+         std::min(context.options.base_bytes, spare_bytes(context.store.data_dir()));
+}
+
+Result<std::optional<Pos>> log_commit(CaptureContext& context, Database& database, const CommitInput& input,
+                                      bool is_too_large) NO_THREAD_SAFETY_ANALYSIS {
+  // I23: no change set builds on what another program has done to the files.
+  if (database.deleted() && input.commit != 0) TRY(context.store.guard().hold(database.name()));
+  if (PageSource* const source = database.page_source()) TRY(source->check_files(input));
+  if (context.publish_files) context.publish_files();  // I18: no file is behind a commit
+  auto made = append_to_log(database, input, context.options, context.store.node_id(), is_too_large);
+  if (made.has_value() && *made) context.counters.change_sets.fetch_add(1, std::memory_order_relaxed);
+  return made;
 }
 
 }  // namespace
@@ -101,18 +117,20 @@ Result<void> begin_log_at(CaptureContext& context, Database& database, const Has
 }
 
 Result<std::optional<Pos>> commit_or_rebase(CaptureContext& context, Database& database,
-                                            const CommitInput& input) NO_THREAD_SAFETY_ANALYSIS {
-  // I23: no change set builds on what another program has done to the files.
-  if (database.deleted() && input.commit != 0) TRY(context.store.guard().hold(database.name()));
-  if (PageSource* const source = database.page_source()) TRY(source->check_files(input));
-  if (context.publish_files) context.publish_files();  // I18: no file is behind a commit
-  // A copy in the log must not fill the disk on which a recovery has just placed the database.
-  const bool is_new = database.pos().txid == Txid(0);
-  const std::uint64_t base_bytes =
-      is_new ? std::min(context.options.base_bytes, spare_bytes(context.store.data_dir())) : 0;
-  auto made = append_to_log(database, input, context.options, context.store.node_id(), base_bytes);
-  if (made.has_value() && *made) context.counters.change_sets.fetch_add(1, std::memory_order_relaxed);
-  return made;
+                                            const CommitInput& input) {
+  return log_commit(context, database, input,
+                    database.pos().txid == Txid(0) && is_too_large_to_log(context, input));
+}
+
+Result<std::optional<Pos>> commit_unobserved(CaptureContext& context, Database& database, CommitInput input) {
+  if (is_too_large_to_log(context, input)) return log_commit(context, database, input, true);
+  const OverwrittenPages logged = digest_logged_pages(database, locked_checksums(database));
+  const auto has_logged_bytes = [&logged](Pgno pgno, ByteView page) {
+    return logged.contains(pgno) && !logged.differs(pgno, page);
+  };
+  const FunctionRef<bool(Pgno, ByteView)> is_unchanged = has_logged_bytes;
+  input.is_unchanged = &is_unchanged;
+  return log_commit(context, database, input, false);
 }
 
 }  // namespace sluice::storage

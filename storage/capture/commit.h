@@ -28,4 +28,8 @@ Result<void> begin_log_at(CaptureContext& context, Database& database, const Has
 Result<std::optional<Pos>> commit_or_rebase(CaptureContext& context, Database& database,
                                             const CommitInput& input);
 
+/// commit_or_rebase() for Rescan::unobserved. `input` must list every page. A client may have kept any page's
+/// checksum, so this leaves out only those whose bytes the log has, and restarts the log of a large database.
+Result<std::optional<Pos>> commit_unobserved(CaptureContext& context, Database& database, CommitInput input);
+
 }  // namespace sluice::storage

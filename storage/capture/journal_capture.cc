@@ -128,7 +128,8 @@ Result<void> JournalCapture::capture_view() {
   if (file.is_unreadable()) return {};
   if (file.size == 0 && database_.page_count() == 0) return {};
   const bool new_page_size = database_.page_count() != 0 && database_.page_size() != file.page_size;
-  if (new_page_size || rescans_.has(Rescan::unreadable)) dirty_.add_all();
+  const bool is_unobserved = rescans_.has(Rescan::unobserved);
+  if (new_page_size || is_unobserved || rescans_.has(Rescan::unreadable)) dirty_.add_all();
   if (dirty_.is_all()) database_.renew_identity();  // the writes that led here were not observed
   const std::vector<Pgno> pages = dirty_.list(file.pages);
   page_.resize(file.page_size);
@@ -141,8 +142,10 @@ Result<void> JournalCapture::capture_view() {
   const CommitInput input{
       file.page_size, file.pages, pages, read, kNoOldContent, {}, is_active() ? &guess_old : nullptr,
       &is_unchanged};
-  TRY_ASSIGN(const auto made, commit_or_rebase(context_, database_, input));
+  TRY_ASSIGN(const auto made, is_unobserved ? commit_unobserved(context_, database_, input)
+                                            : commit_or_rebase(context_, database_, input));
   overwritten_.clear();
+  rescans_.clear(Rescan::unobserved);
   rescans_.clear(Rescan::unreadable);
   if (made) durability_.captured_from_file();
   return {};

@@ -14,6 +14,7 @@ enum class Rescan {
   replacing,    ///< an operation that replaces or removes the file is in progress
   replaced,     ///< a member of the file set was changed by a program other than SQLite
   other_file,   ///< with `replaced`: nothing is known of how the files relate to the logged content
+  unobserved,   ///< an earlier process has left the marker, so clients may have written any page
   interrupted,  ///< a rescan failed midway, so the WAL cursor is meaningless
   unreadable,   ///< writes were skipped while the file was not a database
 };
@@ -34,7 +35,10 @@ class RescanTracker {
 
   bool has_marker() const { return has_marker_; }
   /// Records whether the previous process left a marker.
-  void restore_marker(bool exists) { has_marker_ = exists; }
+  void restore_marker(bool exists) {
+    has_marker_ = exists;
+    set(Rescan::unobserved, exists);
+  }
   /// Durable on return.
   Result<void> create_marker() {
     if (!has_marker_) TRY(markers_.create(Marker::rescan, name_));

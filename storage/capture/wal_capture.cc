@@ -638,7 +638,10 @@ Result<void> WalCapture::compare_all() {
   // A client chooses the bytes of a new frame or of another file, and so their checksums too.
   const std::uint32_t logged_frames = count_logged_frames();
   const bool is_other_file = rescans_.has(Rescan::other_file);
-  const OverwrittenPages logged = is_other_file ? OverwrittenPages() : digest_logged_pages(database_);
+  const bool is_unobserved = rescans_.has(Rescan::unobserved);
+  const OverwrittenPages logged = is_other_file || is_unobserved
+                                      ? OverwrittenPages()
+                                      : digest_logged_pages(database_, locked_checksums(database_));
   const auto has_logged_bytes = [&](Pgno pgno, ByteView page) {
     const auto* entry = visible.find(pgno);
     return !is_other_file && (entry == nullptr || entry->frame <= logged_frames) &&
@@ -648,7 +651,9 @@ Result<void> WalCapture::compare_all() {
   const CommitInput input{page_size,     visible.commit, pages,   read,
                           kNoOldContent, visible.end,    nullptr, &is_unchanged};
   durability_.captured_from_file();  // I2
-  TRY(commit_or_rebase(context_, database_, input));
+  TRY(is_unobserved ? commit_unobserved(context_, database_, input)
+                    : commit_or_rebase(context_, database_, input));
+  rescans_.clear(Rescan::unobserved);
   pending_.resolve();  // its pages were compared too
   return {};
 }

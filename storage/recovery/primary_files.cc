@@ -64,7 +64,7 @@ class PrimaryFiles {
   Result<FileState> reconcile(LastStop stop) {
     {
       const MutexLock lock(database_.commit_mutex());
-      logged_pages_ = digest_logged_pages(database_);
+      logged_pages_ = digest_logged_pages(database_, database_.checksums());
     }
     TRY_ASSIGN(const bool continues,
                rolled_back_ != nullptr ? journal_continues_log(stop) : wal_continues_log(stop));

@@ -166,7 +166,7 @@ class Copier {
 
   /// Marks the page as sent, so that a change during the comparison is noticed. Returns 0 for a page that
   /// cannot be read now, which stays unsent.
-  Result<std::uint64_t> read_digest(Pgno pgno, std::uint64_t key) NO_THREAD_SAFETY_ANALYSIS {
+  Result<std::uint64_t> read_digest(Pgno pgno, std::uint64_t key) {
     if (pgno.value() % kBatchPages == 1) TRY(check_cancelled());
     {
       const MutexLock lock(database_.commit_mutex());
@@ -249,8 +249,8 @@ class Copier {
     return pages != 0 && database_.page_size() != page_size_;
   }
 
-  /// Reads the page into `batch` unless the receiver has it. False: it cannot be read now. Commit lock held.
-  Result<bool> take_if_different(Pgno pgno, PageBatch& batch) {
+  /// Reads the page into `batch` unless the receiver has it. False: it cannot be read now.
+  Result<bool> take_if_different(Pgno pgno, PageBatch& batch) REQUIRES(database_.commit_mutex()) {
     if (pgno == lock_page(page_size_) || sent_.contains(pgno)) return true;
     TRY_ASSIGN(const bool is_read, read_verified(pgno));
     if (!is_read) return false;
@@ -259,9 +259,8 @@ class Copier {
     return true;
   }
 
-  /// Reads the page into scratch_, after which its checksum is known. False: it cannot be read now. Commit
-  /// lock held.
-  Result<bool> read_verified(Pgno pgno) NO_THREAD_SAFETY_ANALYSIS {
+  /// Reads the page into scratch_, after which its checksum is known. False: it cannot be read now.
+  Result<bool> read_verified(Pgno pgno) REQUIRES(database_.commit_mutex()) {
     const Checksum known = database_.checksums().get(pgno);
     PageSource* const source = database_.page_source();
     if (source == nullptr) return false;  // the database files are being installed
