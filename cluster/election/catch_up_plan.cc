@@ -15,9 +15,9 @@ const Holding* find(const Answer& answer, const std::string& database) {
   return found == answer.promise.databases.end() ? nullptr : &found->second;
 }
 
-Pos position(const Answer& answer, const std::string& database) {
+Holding holding_of(const Answer& answer, const std::string& database) {
   const Holding* holding = find(answer, database);
-  return holding != nullptr ? holding->pos : Pos{};
+  return holding != nullptr ? *holding : Holding{};
 }
 
 storage::Copy copy_of(const Answer& answer, const std::string& database) {
@@ -51,7 +51,7 @@ storage::Relation relation(const Answer& a, const Answer& b, const std::string& 
   if (my_election != their_election) return by_order(my_election, their_election);
   // A copy's epoch can be missing from its node's lineage, but the number of an elected epoch is unique.
   if (mine.epoch == my_election && theirs.epoch == my_election) return by_order(mine.txid, theirs.txid);
-  if (position(a, database) == position(b, database)) return Relation::same;
+  if (holding_of(a, database).pos == holding_of(b, database).pos) return Relation::same;
   return storage::compare(storage::log_key(database), mine, theirs);
 }
 
@@ -178,19 +178,19 @@ std::string find_lacking(const Record& record, const std::vector<Answer>& answer
       const bool is_original = is_listed(answers[i]) && !is_listed(answers[best]);
       if (found == storage::Relation::ahead || (found == storage::Relation::same && is_original)) best = i;
     }
-    const Holding* wanted = find(answers[best], name);
-    const Pos pos = position(answers[best], name);
+    const Holding wanted = holding_of(answers[best], name);
     // A node that joined after the database was deleted has no record of it. It still counts as complete.
-    const bool is_gone = pos.checksum == kEmptyChecksum;
+    const bool is_gone = wanted.pos.checksum == kEmptyChecksum;
     for (const Answer& answer : answers) {
-      const Pos has = position(answer, name);
-      if (has != pos && !(is_gone && has.checksum == kEmptyChecksum))
+      const Holding has = holding_of(answer, name);
+      if (!is_same_copy(has, wanted) && !(is_gone && has.pos.checksum == kEmptyChecksum))
         result.complete.erase(answer.promise.id);
     }
-    const Pos own = position(answers[0], name);
-    if (own == pos || (wanted == nullptr && own.checksum == kEmptyChecksum)) continue;
+    const Holding own = holding_of(answers[0], name);
+    const bool is_unknown = find(answers[best], name) == nullptr;
+    if (is_same_copy(own, wanted) || (is_unknown && own.pos.checksum == kEmptyChecksum)) continue;
     from[best].member = answers[best].member;
-    from[best].databases[name] = wanted != nullptr ? *wanted : Holding{};
+    from[best].databases[name] = wanted;
   }
   std::size_t newest = 0;
   for (std::size_t i = 1; i < answers.size(); ++i)
@@ -264,6 +264,12 @@ void judge_quorum(const Record& record, const QuorumRules& rules, const std::vec
 }
 
 }  // namespace
+
+bool is_same_copy(const Holding& one, const Holding& other) {
+  const bool are_epochs_known = one.epoch != Epoch(0) && other.epoch != Epoch(0);
+  const bool has_pages = one.pos.checksum != kEmptyChecksum;
+  return one.pos == other.pos && !(has_pages && are_epochs_known && one.epoch != other.epoch);
+}
 
 CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, std::vector<Answer> answers,
                           std::vector<Member> silent) {

@@ -39,6 +39,10 @@ struct CatchUpPlan {
   std::set<NodeId> complete;  ///< this node, and the elected nodes that have the epoch's initial data
 };
 
+/// True if two holdings have the same pages. Two primaries can reach one position with crafted change sets,
+/// so their epochs must agree too, as far as they are known.
+bool is_same_copy(const Holding& one, const Holding& other);
+
 /// `answers` begins with this node's own. `silent` lists the members that did not respond. Nodes of other
 /// clusters count as silent, and so do nodes with a static lease once the record has members.
 CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, std::vector<Answer> answers,

@@ -39,14 +39,22 @@ bool lacks_metadata(const Lineage& own, const LineageEpoch& common, const Histor
   return end != Txid(0) && end.value() < replica.manifest;
 }
 
+/// True if `own` has the epoch that the replica knows under `number`. Two static primaries can take one
+/// number.
+bool has_epoch(const Lineage& own, Epoch number, const Hello& hello) {
+  const LineageEpoch* const epoch = own.at_or_before(number);
+  if (epoch == nullptr || epoch->number != number) return false;
+  return !hello.history || number != hello.adopted || hello.history->adopted_from == epoch->primary;
+}
+
 }  // namespace
 
-bool is_discarded(const Lineage& own, const Positions::Entry& replica, Epoch adopted) {
-  const Epoch reached = std::max(replica.epoch, adopted);
-  const LineageEpoch* const epoch = own.at_or_before(reached);
-  if (replica.epoch == Epoch(0) || epoch == nullptr || epoch->number != reached ||
-      replica.pos.checksum == kEmptyChecksum)
-    return false;
+bool is_discarded(const Lineage& own, const Positions::Entry& replica, const Hello& hello) {
+  if (replica.epoch == Epoch(0) || replica.pos.checksum == kEmptyChecksum) return false;
+  const Epoch reached =
+      has_epoch(own, hello.adopted, hello) ? std::max(replica.epoch, hello.adopted) : replica.epoch;
+  const bool is_within_lineage = own.at_or_before(reached) != nullptr && reached <= own.number();
+  if (!has_epoch(own, reached, hello)) return is_within_lineage;
   return storage::last_shared_txid(storage::log_key(replica.name), {own, reached, replica.pos.txid},
                                    {own, own.number(), Txid(UINT64_MAX)}) < replica.pos.txid;
 }

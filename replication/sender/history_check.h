@@ -15,8 +15,8 @@ namespace sluice::replication {
 Result<void> check_history(const storage::Store& store, const Hello& hello,
                            const std::vector<Positions::Entry>& positions, bool relays);
 
-/// True if a later epoch of `own` began before the replica's position. Another change set may have led to the
-/// same TXID since, and a crafted one to the same checksum.
-bool is_discarded(const storage::Lineage& own, const Positions::Entry& replica, Epoch adopted);
+/// True if `own` has gone on without the change set that led to the replica's position, or without its epoch.
+/// Another change set may have led to the same TXID since, and a crafted one to the same checksum.
+bool is_discarded(const storage::Lineage& own, const Positions::Entry& replica, const Hello& hello);
 
 }  // namespace sluice::replication

@@ -435,7 +435,7 @@ void ReplicaSession::begin_streams() {
       pos = it->second.pos;
       partial = it->second.partial;
       busy = it->second.busy;
-      is_diverged = is_discarded(*lineage, it->second, hello_.adopted);
+      is_diverged = is_discarded(*lineage, it->second, hello_);
       MutexLock lock(status_mutex_);
       databases_[it->first] = {it->first, Txid(0), pos.txid};
       announced_.erase(it);

@@ -7,6 +7,7 @@
 
 #include "api/api_client.h"
 #include "base/parallel.h"
+#include "cluster/election/catch_up_plan.h"
 #include "net/bucket/signature.h"
 #include "net/url/url.h"
 #include "replication/receiver/puller.h"
@@ -27,10 +28,11 @@ constexpr std::array<std::string_view, 3> kLeaseKinds = {"elected", "static repl
 /// By cluster::Eligibility.
 constexpr std::array<std::string_view, 3> kEligibilities = {"none", "replica", "candidate"};
 
-bool is_at(storage::Replica& replica, const storage::Database* database, const Pos& wanted) {
-  if (database == nullptr || database->pos() != wanted) return database == nullptr && wanted.txid == Txid(0);
+bool is_at(storage::Replica& replica, const storage::Database* database, const cluster::Holding& wanted) {
+  if (database == nullptr) return wanted.pos.txid == Txid(0);
+  if (!cluster::is_same_copy({database->pos(), database->epoch()}, wanted)) return false;
   const auto opened = replica.database(database->name());
-  return opened.has_value() && (*opened)->logged() == wanted;  // otherwise its content is unusable
+  return opened.has_value() && (*opened)->logged() == wanted.pos;  // otherwise its content is unusable
 }
 
 /// Returns the durable position and the epoch of its change set. Reporting a later epoch would wrongly rank
@@ -265,7 +267,7 @@ Result<void> pull(const PullContext& context, const cluster::Member& member,
   std::vector<std::string> unknown;
   for (const auto& [name, wanted] : databases) {
     const auto own = context.store.find(name);
-    if (is_at(context.replica, own.get(), wanted.pos)) continue;
+    if (is_at(context.replica, own.get(), wanted)) continue;
     if (wanted.pos.txid == Txid(0)) {
       unknown.push_back(name);
     } else if (own == nullptr && wanted.pos.checksum == kEmptyChecksum) {

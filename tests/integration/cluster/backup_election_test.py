@@ -11,6 +11,12 @@ from cases import as_root, settled_position, wait_until
 from volume_test import members
 
 
+def start_and_force(node):
+    node.start()
+    wait_until(lambda: node.request("POST", "/v1/promote?force=1")[0] == 200 or node.is_primary(), 30, node.log_tail)
+    node.wait_primary()
+
+
 class LaggingCandidateCase(BackupCase):
     """The replica is down while the primary commits and uploads. Then the primary fails."""
 
@@ -29,10 +35,7 @@ class LaggingCandidateCase(BackupCase):
 
     def fail_over(self):
         self.primary.kill()
-        self.replica.start()
-        wait_until(lambda: self.replica.request("POST", "/v1/promote?force=1")[0] == 200 or self.replica.is_primary(), 30,
-                   self.replica.log_tail)
-        self.replica.wait_primary()
+        start_and_force(self.replica)
 
 
 class EmptyCluster(BackupCase):

@@ -7,7 +7,7 @@ import shutil
 import struct
 
 from backup_case import FAST, BackupCase, dump, execute
-from backup_election_test import LaggingCandidateCase
+from backup_election_test import LaggingCandidateCase, start_and_force
 from cases import FORWARD, as_root, connect, settle, settled_position, wait_until
 from volume_test import SHORT_LOG
 
@@ -157,6 +157,22 @@ class WholeCopies(ForgedCase):
         settled_position(new, old, "app.db")
         self.assertEqual(number_in(old.path("app.db")), 2)
 
+    def test_two_static_primaries_with_one_epoch_number(self):
+        first, second = self.primary, self.replica
+        first.stop()
+        second.stop()
+        second.primary_url = None
+        second.start()
+        execute(second.path("app.db"), update(2))
+        position = second.position("app.db")
+        second.stop()
+        first.start()
+        execute(first.path("app.db"), update(1))
+        self.assertEqual(first.position("app.db"), position)
+        second.primary_url = first.url
+        second.start()
+        self.assert_everywhere("app.db", 1)
+
     def test_removed_wal(self):
         client = self.connection_process(self.primary.path("app.db"))
         client.execute(update(1))
@@ -209,6 +225,66 @@ class WholeCopies(ForgedCase):
         execute(server.path("app.db"), "CREATE TABLE u(x)")
         self.sync(server)
         self.assertTrue(self.restored() == dump(server.path("app.db")))
+
+
+class CrashWithoutAJournal(ForgedCase):
+    """The primary ends after a crafted write, and its log does not have the former page."""
+
+    def setUp(self):
+        super().setUp()
+        self.nodes()
+        create(self.primary.path("old.db"), "delete")
+        self.assert_everywhere("old.db", 0)
+        os.rename(self.primary.path("old.db"), self.primary.path("app.db"))
+        self.assert_everywhere("app.db", 0)
+        self.writer = os.open(self.primary.path("app.db"), os.O_RDWR)
+        os.pwrite(self.writer, colliding_blob(1), PAGE * PAGE_SIZE - BLOB_SIZE)
+
+    def test_cold_start(self):
+        self.primary.kill()
+        with contextlib.suppress(OSError):
+            os.close(self.writer)
+        self.primary.start()
+        self.assert_everywhere("app.db", 1)
+
+    def test_hot_restart(self):
+        self.primary.kill_worker()
+        os.close(self.writer)
+        self.primary.wait_ready()
+        self.assert_everywhere("app.db", 1)
+
+
+class TwoFailovers(ForgedCase):
+    """Two primaries have reached one position with different pages, and the first leads again before it has rejoined."""
+
+    def setUp(self):
+        super().setUp()
+        self.first, self.second = self.elected_pair(ttl="2s")
+        create(self.first.path("app.db"), "wal")
+        settled_position(self.first, self.second, "app.db")
+        self.second.stop()
+        execute(self.first.path("app.db"), update(1))
+        position = self.first.position("app.db")
+        self.first.kill()
+        start_and_force(self.second)
+        execute(self.second.path("app.db"), update(2))
+        self.assertEqual(self.second.position("app.db"), position)
+        self.second.stop()
+        self.second.extra += ["--candidate", "false"]
+
+    def assert_both_have(self, number):
+        settled_position(self.first, self.second, "app.db")
+        self.assertEqual([number_in(node.path("app.db")) for node in (self.first, self.second)], [number, number])
+
+    def test_candidate_fetches_the_later_commit(self):
+        self.second.start()
+        start_and_force(self.first)
+        self.assert_both_have(2)
+
+    def test_member_that_missed_the_election_follows_the_winner(self):
+        start_and_force(self.first)
+        self.second.start()
+        self.assert_both_have(1)
 
 
 class Candidate(LaggingCandidateCase):

@@ -39,6 +39,16 @@ Answer static_answer(std::uint64_t id, const storage::Lineage& lineage, std::uin
   return result;
 }
 
+TEST(CatchUpPlan, OnePositionFromTwoEpochsIsNotOneCopy) {
+  const Holding first = at(5, 1);
+  const Holding second{first.pos, Epoch(2)};
+  const CatchUpPlan plan = plan_catch_up(
+      record_of({member(1), member(2), member(3)}), {2},
+      {answer(1, 1, {{"a", first}}), answer(2, 2, {{"a", second}}), answer(3, 1, {{"a", first}})}, {});
+  EXPECT_EQ(plan.lacking.at(0).databases.at("a").epoch, Epoch(2));
+  EXPECT_EQ(plan.complete, (std::set{NodeId(1), NodeId(2)}));
+}
+
 TEST(CatchUpPlan, FirstElectionWaitsForTheStaticPrimary) {
   const storage::Lineage lineage = static_lineage({});
   for (const unsigned copies : {1u, 2u}) {
