@@ -11,6 +11,7 @@ import sys
 import time
 from dataclasses import dataclass, field
 
+import background
 import ctest
 import guarantees
 import seeds
@@ -117,8 +118,11 @@ def run_tests(part, regex, outcome):
         outcome.failed.append("(its last commands)")
 
 
-def run_part(part, regex, outcome, minutes_left):
-    """`minutes_left` is what the earlier parts have left of the whole budget. It applies only to a part with a budget."""
+def run_part(part, regex, outcome, minutes_left, early_build):
+    """`minutes_left` is what the earlier parts have left of the whole budget. It applies only to a part with a budget.
+
+    `early_build` is the process that has begun the part's commands, or None.
+    """
     print(f"==== {part.name}")
     outcome.state = "interrupted"
     if not run_commands(part.downloads):
@@ -127,6 +131,8 @@ def run_part(part, regex, outcome, minutes_left):
     began = time.monotonic()
     try:
         with budget(part.minutes and max(min(part.minutes, minutes_left), 0.001)):
+            if early_build:
+                early_build.wait()
             run_tests(part, regex, outcome)
         outcome.state = "FAILED" if outcome.failed or outcome.skipped or outcome.not_run else "passed"
     except OverBudget:
@@ -163,13 +169,16 @@ def print_summary(outcomes):
 def run_parts(parts, regex):
     """Returns whether all have passed. A failure does not keep the later parts from running, unless they need that part's build."""
     outcomes = {part: Outcome() for part in parts}
-    try:
+    early_builds = {}
+    with contextlib.ExitStack() as at_end:
+        at_end.callback(print_summary, outcomes)
         for part, outcome in outcomes.items():
-            run_part(part, regex, outcome, VERDICT_MINUTES - sum(one.seconds for one in outcomes.values()) / 60)
-            if part.name == "build" and outcome.state != "passed":
+            run_part(part, regex, outcome, VERDICT_MINUTES - sum(one.seconds for one in outcomes.values()) / 60, early_builds.get(part))
+            if part.name != "build":
+                continue
+            if outcome.state != "passed":
                 break
-    finally:
-        print_summary(outcomes)
+            early_builds = {later: at_end.enter_context(background.when_idle(later.commands)) for later in parts if later.builds_early}
     if regex and not any(outcome.passed or outcome.failed for outcome in outcomes.values()):
         print(f"run: no test of these parts matches '{regex}'")
         return False

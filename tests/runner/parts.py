@@ -26,6 +26,8 @@ class Part:
     minutes: float | None = None
     # The commands that download. Their time does not count, because it depends on the network.
     downloads: tuple = ()
+    # Its commands begin after the part `build`, on idle cores. They must be safe to repeat.
+    builds_early: bool = False
 
 
 RELEASE = "build/release"
@@ -51,16 +53,16 @@ VERDICT_MINUTES = 75
 # In the order in which they run. The budgets are for two cores. They add up to more than the whole, because machines differ in what they
 # do slowly.
 VERDICT = (
-    Part("build", (BUILD,), minutes=15, downloads=FOR_VERDICT),
+    Part("build", (BUILD,), minutes=18, downloads=FOR_VERDICT),
     Part("gate", (), RELEASE, ("gate",), minutes=12),
     Part("slow", (), RELEASE, ("slow",), minutes=11),
     Part("faults", (), RELEASE, ("faults",), minutes=11, finally_run=("python3 -B tests/runner/seeds.py",), included=(
         r"sim\.seeded_(quorum|async|forward_quorum|files_forward_quorum)", r"powerloss\.seeded", r"differential\.seeded_forward\.native",
         r"torture\.two_nodes\.seeded", r"system\.seeded\.all")),
-    Part("asan", build_preset("asan"), "build/asan", ("gate",), excluded=UNSANITIZED + "^plain[.]", minutes=26),
     Part("package", (), RELEASE, ("deploy", "compat"), minutes=13, downloads=(PREPARE_IMAGES,), included=(
         r"deploy\.build_(package|images)", r"deploy\.setups\.(OneServer|OneServerWithoutDisk|Failover|EveryNode)",
         r"deploy\.volumes\.OneMachine", r"deploy\.adversities\.Reboot", r"compat\.on_primary\.Gitea")),
+    Part("asan", build_preset("asan"), "build/asan", ("gate",), excluded=UNSANITIZED + "^plain[.]", minutes=26, builds_early=True),
 )
 
 NIGHTLY = (

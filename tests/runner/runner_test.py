@@ -20,6 +20,8 @@ from parts import Part
 main.VERDICT = (Part("build", ("echo build >>build/ran", "test ! -e build/build_fails")),
                 Part("quick", (), "build", ("quick",), minutes=float(os.environ.get("MINUTES", 10))),
                 Part("sample", (), "build", included=(os.environ.get("SAMPLE", "rare"),)))
+if "EARLY" in os.environ:
+    main.VERDICT += (Part("early", (os.environ["EARLY"],), builds_early=True),)
 main.NIGHTLY = (Part("script", ("echo script >>build/ran", "false")), Part("rare", (), "build", ("rare",)))
 main.VERDICT_MINUTES = float(os.environ.get("VERDICT_MINUTES", 75))
 main.DISTRIBUTION_CHECK = "true"
@@ -91,6 +93,12 @@ class Runner(unittest.TestCase):
     def test_part_is_stopped_at_the_budget_of_the_whole(self):
         self.write("build/first_test.sh", "exec sleep 600")
         self.assertIn("OVER BUDGET", self.expect("--full", ["build", "first_test", "rare"], status=1, VERDICT_MINUTES="0.1"))
+
+    def test_early_build_runs_beside_the_tests_and_is_repeated(self):
+        self.write("build/first_test.sh", "timeout 60 sh -c 'until test -s policies; do sleep 0.05; done'")
+        self.expect("--full quick early", ["build", *QUICK], EARLY="chrt -p $$ | grep -o 'SCHED_.*' >>build/policies")
+        self.assertEqual((self.top / "build/policies").read_text().split(), ["SCHED_IDLE", "SCHED_OTHER"])
+        self.assertIn("NOT PASSED: early", self.expect("--full early", ["build"], status=1, EARLY="false"))
 
     def test_verdict_loses_no_test_unnoticed(self):
         self.expect("--full sample", ["build"], status=1, SAMPLE="renamed")
