@@ -4,6 +4,7 @@
 
 #include "base/check.h"
 #include "base/log.h"
+#include "base/test_hooks.h"
 #include "fuse/tree_quorum.h"
 #include "storage/sqlite/database_header.h"
 #include "storage/tree/content/file_table.h"
@@ -15,6 +16,11 @@ namespace sluice::fuse {
 /// A write-only handle that has written belongs to an earlier copy, whose RELEASE is late.
 static bool is_about_to_copy(const OpenFile& file) {
   return file.write_only && !file.last_writer;
+}
+
+static bool is_named_ordinary_file(const NodeView& node) {
+  const bool is_ordinary = node.kind == FileKind::plain && node.file && node.file->tracked;
+  return is_ordinary && node.linked && !node.stale;
 }
 
 // The kernel may still cache the absence of a former database's journal and WAL, and then hides SQLite's
@@ -42,7 +48,7 @@ void KindChanges::before_flush(Request request, InodeId id, HandleId handle, con
       ObserverSwitch::Use(p_.observers)->tree().access() != TreeAccess::writable)
     return then(std::move(request));
   const std::string& path = node->names->path;
-  const bool is_ordinary = node->kind == FileKind::plain && node->file->tracked != nullptr;
+  const bool is_ordinary = is_named_ordinary_file(*node) || adopting_.load() == id;
   const bool is_copied_over = node->kind == FileKind::database && writer->write_only && writer->last_writer &&
                               p_.tree.has_bytes(path) && !names_.fence().has_connections(node, true) &&
                               !names_.fence().has_connections_to(path + "-wal");
@@ -50,8 +56,8 @@ void KindChanges::before_flush(Request request, InodeId id, HandleId handle, con
   const bool fits = storage::fits_in_pages(*p_.store, path) &&
                     (p_.store->is_logged(path) || storage::check_new_database(*p_.store, path).has_value());
   if (is_ordinary && fits) {
-    const auto change = [this, file = *node](Observer& observer, const Op&) {
-      adopt(observer, file);
+    const auto change = [this, id](Observer& observer, const Op&) {
+      adopt(observer, id);
       return 0;
     };
     return run(std::move(request), *node, change, then);
@@ -78,18 +84,26 @@ void KindChanges::adopt_open_copies() {
   if (p_.store == nullptr || observer->tree().access() != TreeAccess::writable) return;
   for (const OpenFile& handle : p_.handles.list()) {
     const auto node = handle.write_access ? p_.nodes.find(handle.node) : std::nullopt;
-    const bool is_ordinary = node && node->kind == FileKind::plain && node->file && node->file->tracked;
-    if (is_ordinary && node->linked && !node->stale &&
-        storage::is_complete_copy(*p_.store, node->names->path))
-      adopt(*observer, *node);
+    if (!node || !is_named_ordinary_file(*node) || !storage::is_complete_copy(*p_.store, node->names->path))
+      continue;
+    hold_point("open-copy");
+    adopt(*observer, node->id);
   }
 }
 
-void KindChanges::adopt(Observer& observer, const NodeView& node) {
-  make_database(node, {});
-  if (observer.adopt(node.names->path)) return;
-  make_ordinary(node, true);  // a write has come in between
-  open_nodes_.track_renamed(node.id);
+// The timer and a close can both decide to adopt a file. The later one must not examine it again: a client
+// may be in the middle of a change, and the file would become an ordinary one beside its change log.
+void KindChanges::adopt(Observer& observer, InodeId id) {
+  const MutexLock lock(adoption_mutex_);
+  const auto node = p_.nodes.find(id);
+  if (!node || !is_named_ordinary_file(*node)) return;
+  adopting_ = id;
+  make_database(*node, {});
+  if (!observer.adopt(node->names->path)) {
+    make_ordinary(*node, true);  // a write has come in between
+    open_nodes_.track_renamed(id);
+  }
+  adopting_ = InodeId();
 }
 
 void KindChanges::before_release(const NodeView& node, const OpenFile& file) {

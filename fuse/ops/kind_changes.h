@@ -2,6 +2,9 @@
 // becomes a database only if SQLite uses it, or if its pages hold all of its bytes.
 #pragma once
 
+#include <atomic>
+
+#include "base/mutex.h"
 #include "fuse/ops/ops_base.h"
 
 namespace sluice::fuse {
@@ -37,10 +40,13 @@ class KindChanges : OpsBase {
   using Change = std::function<int(Observer&, const Op&)>;
 
   void run(Request request, const NodeView& node, Change change, const Then& then);
-  void adopt(Observer& observer, const NodeView& node);
+  void adopt(Observer& observer, InodeId id) EXCLUDES(adoption_mutex_);
   void make_database(const NodeView& node, storage::ByteRange rewritten);
   int end_database(Observer& observer, const Op& removal, const NodeView& node, FunctionRef<int()> perform);
   void make_ordinary(const NodeView& node, bool has_changed);
+
+  Mutex adoption_mutex_{"KindChanges.adoption"};
+  std::atomic<InodeId> adopting_{};  ///< a close of this file waits for adopt()
 };
 
 }  // namespace sluice::fuse

@@ -1,5 +1,6 @@
 """Encrypted, checksummed and malformed databases are replicated, refused or reported (I14)."""
 
+import contextlib
 import glob
 import os
 import shutil
@@ -10,7 +11,7 @@ from pathlib import Path
 
 from cases import BINARY, FORWARD, ClusterCase, as_root, connect, count, fill, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
-from files_test import read
+from files_test import read, wait_content
 
 COUNT = "SELECT count(*) FROM t;"
 CREATE = "CREATE TABLE t(x);"
@@ -407,6 +408,20 @@ class UntrustedSizes(FormatCase):
             for node in (self.primary, self.replica):
                 self.assert_export_fails(node, mode, "is truncated")
             self.assertIn("is truncated", self.sluice("db", "branch", "--url", self.primary.url, mode, "copy", code=1)[1])
+
+    def test_copy_that_the_timer_and_its_close_both_adopt(self):
+        self.start()
+        content = read(self.database_file("a.db", journal_mode="wal"))
+        with contextlib.ExitStack() as files:
+            with self.primary.hold("open-copy") as wait_reached:
+                with open(self.primary.path("a.db"), "wb", buffering=0) as copy:
+                    copy.write(content)
+                    wait_reached()
+                writer = files.enter_context(open(self.primary.path("a.db"), "r+b", buffering=0))
+                os.pwrite(writer.fileno(), struct.pack(">I", 50_000), 28)
+            files.enter_context(open(self.primary.path("log"), "wb", buffering=0)).write(b"the timer has gone on")
+            wait_content(self.replica, "log", b"the timer has gone on")
+        self.assert_reported("a.db", "claims pages")
 
     def test_commit_frame_claims_more_pages(self):
         self.start()
