@@ -5,6 +5,7 @@
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/ordinary_files.h"
+#include "storage/tree/own_versions.h"
 
 namespace sluice::server {
 namespace {
@@ -12,6 +13,7 @@ namespace {
 using fuse::Publication;
 using fuse::Published;
 using storage::PublicationStep;
+using storage::SentVersions;
 using FileOperation = replication::NameRequest::Operation;
 using FilePlace = storage::TrackedFile::Place;
 using FileState = storage::TrackedFile::State;
@@ -33,6 +35,7 @@ Published FileForwarder::publish(const storage::FilePtr& file, Publication occas
   const View own = table_.view(file);
   const auto discard = [&](const char* reason) {
     storage::ManifestApplier({store_, replica_.access()}).discard_changes(file, reason);
+    SentVersions(store_).forget(own.version.id);
   };
   if (occasion == Publication::withdrawn) {
     if (own.has_changed()) discard("a program has written it without the lock that it had asked for");
@@ -129,6 +132,8 @@ Published FileForwarder::send_file(const View& own, Publication occasion) {
     return Published::no_primary;
   }
   store_.manifest_file().save();  // the next worker would otherwise take the version for an unconfirmed one
+  if (primary_has_version(reply.answer) || reply.answer == FileAnswer::removed)
+    SentVersions(store_).forget(taken->version.id);
 
   // 4. Only a close or an fsync ends the publication.
   switch (reply.answer) {
@@ -186,16 +191,33 @@ FileForwarder::Reply FileForwarder::send_version(const View& taken, bool waits_f
                                          .path = names.empty() ? to_hex(id) : names.front(),
                                          .version = taken.version,
                                          .is_synced = waits_for_quorum};
+  const auto epoch = store_.epochs().lineage()->number();
   storage::Revision base = listed_revision(id);
   if (taken.edit == storage::Edit::replacement) {
     if (base.content == nullptr || base.version.size == 0) base = {};
     const Reply reply = send_pieces(request, taken.revision(), base);
     return reply.answer == FileAnswer::other_base ? send_pieces(request, taken.revision(), {}) : reply;
   }
-  // While the inode keeps its name, each listed version is this writer's own. So the base is read first.
+  // An unconfirmed base may be this node's own change, which another node has then made too. Replication
+  // settles it as soon as a primary answers.
+  const auto is_settled = [&] { return base.version.tag() == 0 || !base.version.is_unconfirmed(); };
+  const auto has_settled = [&] {
+    base = listed_revision(id);
+    return is_settled();
+  };
+  if (!is_settled()) {
+    const Reply reply = ask({.operation = FileOperation::find, .path = to_hex(id), .version = {.id = id}});
+    if (must_repeat(reply.answer) || !primary_.await(generation, has_settled)) return {FileAnswer::lost};
+  }
+  // While the inode keeps its name, each listed version is one that this node has sent. So the base is read
+  // first.
   while (table_.view(taken.file).place != FilePlace::replaced) {
     if (base.version.tag() == 0) return {FileAnswer::lost};  // replication is moving or removing the file
+    // Another node's equal version has arrived before the answer to this node's.
+    if (SentVersions(store_).fate_of(base.version) == SentVersions::Fate::refused) break;
     const Reply reply = send_pieces(request, taken.revision(), base);
+    if (store_.epochs().lineage()->number() != epoch)
+      return {FileAnswer::lost};  // the base may be unconfirmed
     if (reply.answer != FileAnswer::other_base) return reply;
     if (!primary_.await(generation, [&] { return shows_outcome(taken, reply); })) return {FileAnswer::lost};
     const std::uint64_t refused_tag = std::exchange(base, listed_revision(id)).version.tag();
@@ -239,7 +261,19 @@ FileForwarder::Reply FileForwarder::send_pieces(replication::NameRequest request
     if (sent.has_error()) return reply.answer != FileAnswer::ok ? reply : Reply{FileAnswer::failed};
   }
   request.piece.is_last = true;
-  return ask(request, payload);
+  // The version can arrive here before its answer, or without one. It stays `sent` if an earlier answer was
+  // lost.
+  const SentVersions versions(store_);
+  const bool is_new = !file.version.has_same_content(base.version) &&
+                      versions.fate_of(file.version) != SentVersions::Fate::sent;
+  if (is_new) ignore_error(versions.note(file.version, SentVersions::Fate::sent), "later appends fail");
+  reply = ask(request, payload);
+  // A primary that has carried out a request adds its manifest's number, also if its term then ends.
+  const bool may_be_taken = primary_has_version(reply.answer) || reply.answer == FileAnswer::lost ||
+                            (reply.answer == FileAnswer::not_primary && reply.manifest != 0);
+  if (is_new && !may_be_taken && versions.note(file.version, SentVersions::Fate::refused).has_error())
+    return {FileAnswer::failed};
+  return reply;
 }
 
 bool FileForwarder::shows_outcome(const View& taken, const Reply& reply) const {

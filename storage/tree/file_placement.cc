@@ -10,6 +10,7 @@
 #include "base/log.h"
 #include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/own_access.h"
+#include "storage/tree/own_versions.h"
 
 namespace sluice::storage {
 
@@ -66,9 +67,9 @@ Result<void> FilePlacement::put(const std::string& path, ManifestEntry& entry,
   };
   FileTable::View own = table.find(entry.file.id);
   // Two nodes can modify one version in the same way, as two counters do. Only one of them may succeed.
-  const bool is_rival = own.edit == Edit::modification && own.needs_publication(false) &&
-                        own.version.is_unconfirmed() && own.version.modified_ns != entry.file.modified_ns;
-  bool is_there = own.content != nullptr && own.version.has_same_content(entry.file) && !is_rival;
+  const bool has_base = expected.base_tag == 0 || expected.base_tag == own.version.tag();
+  bool is_there = own.content != nullptr && own.version.has_same_content(entry.file) && has_base &&
+                  !is_rival(placement.store, own, entry.file);
   bool is_modified = is_there && !own.has_changed() && own.version.modified_ns != entry.file.modified_ns;
   // A client that is writing the file would mix its bytes with the arriving ones.
   const bool has_writer = own.file != nullptr && placement.access != nullptr &&

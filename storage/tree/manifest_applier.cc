@@ -16,6 +16,7 @@
 #include "storage/tree/file_placement.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
+#include "storage/tree/own_versions.h"
 #include "storage/tree/rename_record.h"
 
 namespace sluice::storage {
@@ -373,9 +374,12 @@ Result<void> ManifestApplier::make_room(const std::string& path, const FileTable
   OwnCopy copy =
       listed.is_file() && !listed.file.is_unconfirmed() ? OwnCopy::confirmed : OwnCopy::unconfirmed;
   if (has_no_bytes) copy = OwnCopy::empty;
-  if (own.has_changed() || (has_other_id && arriving_ids_.contains(own.version.id))) copy = OwnCopy::lives_on;
+  // If a failover has lost this file and another node has created one in its place, the close must fail.
+  const bool is_rival_file = has_other_id && is_rival(store_, own, arriving.file);
+  if ((own.has_changed() && !is_rival_file) || (has_other_id && arriving_ids_.contains(own.version.id)))
+    copy = OwnCopy::lives_on;
 
-  const bool is_equal = own.content != nullptr ? own.version.has_same_content(arriving.file)
+  const bool is_equal = own.content != nullptr ? own.version.has_same_content(arriving.file) && !is_rival_file
                                                : has_no_bytes && arriving.file.size == 0;
   const bool may_take_id = own.names.size() == 1 && own.state != TrackedFile::State::discarded &&
                            table.find(arriving.file.id).file == nullptr;
@@ -441,6 +445,7 @@ bool ManifestApplier::is_own_earlier_version(const FileTable::View& own, const F
   if (own.content == nullptr || own.version.id != arriving.id) return false;
   if (own.version.has_same_content(arriving)) return false;  // FilePlacement::put() keeps such an inode
   if (written_ids_.contains(arriving.id)) return true;       // its listed name may have moved
+  if (is_rival(store_, own, arriving)) return false;
   FileVersion listed;
   bool has_writer = false;
   for (const std::string& name : own.names) {

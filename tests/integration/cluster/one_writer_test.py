@@ -16,6 +16,20 @@ from cases import FORWARD, as_root, connect, wait_until
 from files_test import MB, FilesCase, assert_content, assert_same_tree, discarded, read, wait_content, write
 from forwarding_test import DATABASE, in_parallel
 
+APPEND = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+
+
+def append_in_one_tick(descriptor, content):
+    """Gives each write the same time, as two writes within one tick of the clock have."""
+    os.write(descriptor, content)
+    os.utime(descriptor, (1, 1))
+
+
+def publish_open_files(node):
+    with open(node.path("synced"), "wb", 0) as file:
+        file.write(b"text")
+        os.fsync(file.fileno())
+
 
 def is_locked(path, operation=fcntl.LOCK_EX):
     with open(path, "rb") as file:
@@ -221,16 +235,79 @@ class TwoWriters(FilesCase):
 
     def test_equal_appends_of_two_nodes_are_not_taken_for_one(self):
         primary, link, replica = self.linked_pair(FORWARD)
-        own = os.open(replica.path("log"), os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+        own = os.open(replica.path("log"), APPEND)
         link.stall_target()
         with open(primary.path("log"), "ab", 0) as log:
-            log.write(b"line")
-            os.utime(log.fileno(), (1, 1))  # the two writes could otherwise fall into one tick of the clock
-            os.fsync(log.fileno())
-        os.write(own, b"line")
+            append_in_one_tick(log.fileno(), b"line")
+        append_in_one_tick(own, b"line")
         threading.Timer(0.2, link.heal).start()
         self.expect_error(errno.EIO, os.close, own)
         assert_content(primary, replica, "log", b"line")
+
+    def test_equal_beginning_of_another_node_is_not_taken_for_an_earlier_version(self):
+        primary, link, replica = self.linked_pair(FORWARD)
+        own = os.open(replica.path("log"), APPEND)
+        link.stall_target()
+        with open(primary.path("log"), "ab", 0) as log:
+            append_in_one_tick(log.fileno(), b"line")
+            publish_open_files(primary)
+            append_in_one_tick(own, b"line and more")
+            threading.Timer(0.2, link.heal).start()
+            self.expect_error(errno.EIO, os.close, own)
+        assert_content(primary, replica, "log", b"line")
+
+    def test_appends_during_publications_are_not_taken_for_another_nodes(self):
+        primary, _, replica = self.linked_pair(FORWARD)
+        with open(replica.path("log"), "ab", 0) as log:
+            def append(_):
+                for _ in range(20):
+                    log.write(b"line")
+                    os.fsync(log.fileno())
+                    log.write(b"line")
+                    os.close(os.dup(log.fileno()))
+            in_parallel(append, range(3))
+        self.assertEqual((read(primary.path("log")), replica.list_data("sent")), (b"line" * 120, []))
+
+    def test_equal_append_of_a_successor_does_not_stand_in_for_a_lost_one(self):
+        """The successor has the empty log, or creates its own."""
+        primary, successor, replica = self.elected_trio("--sync", "async", "--lease-ttl", "2s")
+        # Another process has the logs open, because each child of this one would close them.
+        program = f"""if True:
+            import os
+            logs = []
+            for name in ("known", "unknown"):
+                logs.append(os.open(name, {APPEND}))
+                input(".")
+            for log in logs:
+                os.write(log, b"line")
+                os.utime(log, (1, 1))
+            input(".")
+            for log in logs:
+                try:
+                    os.close(log)
+                except OSError as error:
+                    print(error.errno)"""
+        with subprocess.Popen([sys.executable, "-c", program], cwd=replica.mount, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as writer:
+            self.assertEqual(writer.stdout.read(1), b".")
+            wait_content(successor, "known", b"")
+            successor.stop()
+            for _ in range(2):
+                writer.stdin.write(b"\n")
+                self.assertEqual(writer.stdout.read(1), b".")
+            publish_open_files(replica)
+            replica.suspend()
+            try:
+                primary.kill()
+                successor.start()
+                successor.wait_primary()
+                for name in ("known", "unknown"):
+                    with open(successor.path(name), "ab", 0) as log:
+                        append_in_one_tick(log.fileno(), b"line")
+            finally:
+                replica.resume()
+            self.assertEqual(writer.communicate(b"\n", timeout=20)[0].split(), [b"%d" % errno.EIO] * 2)
+        for name in ("known", "unknown"):
+            wait_content(replica, name, b"line")
 
     def test_new_files_of_a_replica_keep_their_content_while_the_primary_commits(self):
         """A commit publishes the empty file that the primary has just created for the replica. That version must not come back."""

@@ -367,5 +367,19 @@ TEST_F(ApplyTree, AppendFailsIfAnotherNodeReplacesTheFileDuringItsPublication) {
   EXPECT_TRUE(recorder.publish(log.file, false, placement).has_error()) << "its close must not succeed";
 }
 
+TEST_F(ApplyTree, ReplicasChangeIsRefusedIfThePrimaryHasJustMadeTheSameOne) {
+  FileTable& table = primary.store().files();
+  PlainDirAccess access(primary.store().fs_dir());
+  std::ofstream(primary.path("base")) << "1";
+  std::ofstream(primary.path("counter")) << "2";
+  recorder.record_subtree("");
+  recorder.publish_all(access);
+  const Revision same = table.find("counter").revision();
+  const Result<void> replaced = recorder.replace(same.version, same.content, {primary.store(), &access},
+                                                 table.find("base").version.tag());
+  ASSERT_TRUE(replaced.has_error());
+  EXPECT_EQ(replaced.error().code, Errc::position);
+}
+
 }  // namespace
 }  // namespace sluice::storage::apply_test
