@@ -21,9 +21,11 @@ storage::ManifestEntries former_entries_of_unlisted_databases(const storage::Man
       if (theirs == other.entries.end()) continue;  // the sender omits entries that this node has
       const std::string key = storage::former_key(database.uid, path);
       const storage::ManifestEntry listed = own.find(path);
-      agrees = agrees && (listed.type == EntryType::absent || listed == theirs->second) &&
-               (!known.contains(key) || known.at(key) == theirs->second);
-      if (path == name || !known.contains(key)) added[key] = theirs->second;
+      storage::ManifestEntry former = theirs->second;
+      former.listed_at = {};
+      agrees = agrees && (listed.type == EntryType::absent || listed == former) &&
+               (!known.contains(key) || known.at(key) == former);
+      if (path == name || !known.contains(key)) added[key] = former;
     }
     if (!agrees) added.at(storage::former_key(database.uid, name)).mode &= 0700;
   }

@@ -12,6 +12,7 @@
 #include "storage/replica/replica_opener.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/tree/manifest/manifest_file.h"
+#include "storage/tree/manifest_applier.h"
 
 namespace sluice::storage {
 namespace {
@@ -334,6 +335,7 @@ Result<void> LiveReplicaDatabase::finish_change_set() {
   MutexLock lock(apply_mutex_);
   if (!applier_.incoming().active())
     return make_error(Errc::invalid_argument, name_ + ": no change set was begun");
+  const DatabaseState before = database_->state();
   Result<void> finished = stopped_ ? make_error(Errc::cancelled, "stopped") : files_.reopen_if_idle();
   if (!finished.has_error()) finished = apply_incoming();
   if (!files_.is_open()) forwarder_.abandon();
@@ -344,6 +346,11 @@ Result<void> LiveReplicaDatabase::finish_change_set() {
     forwarder_.fail_sent_commit();
     return with_context(name_, std::move(finished).error());
   }
+  // I13: if a promotion has undone a deletion, an ordinary commit can reach the position of the new entry.
+  const ManifestEntry listed = context_.store.manifest().find(name_);
+  if (before.commit != 0 && listed.listed_at.is_after(before) &&
+      !listed.listed_at.is_after(database_->state()))
+    ManifestApplier(context_.placement()).database_arrived(name_);
   if (files_.is_open()) context_.open_databases->used(&files_);
   if (!files_.has_private_wal()) settle_wal();
   context_.changed(name_);

@@ -96,7 +96,7 @@ Result<void> SnapshotInstaller::finish_deletion() {
 }
 
 Result<void> SnapshotInstaller::replace_by_incoming() {
-  TRY(ManifestApplier(context_.placement()).prepare_overwrite(name_, applier_.incoming().head().pos.txid));
+  TRY(ManifestApplier(context_.placement()).prepare_overwrite(name_, applier_.incoming().head()));
   Result<void> replaced = replace_pages_by_incoming();
   ManifestApplier(context_.placement()).database_arrived(name_);
   return replaced;
@@ -216,7 +216,7 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
     TRY(divergence_.save_diverged());  // I8
     TRY_ASSIGN(bool new_file, needs_new_file(snapshot, end));
     if (!new_file) {
-      TRY(ManifestApplier(context_.placement()).prepare_overwrite(name_, end.pos.txid));
+      TRY(ManifestApplier(context_.placement()).prepare_overwrite(name_, end));
       new_file = !may_keep_descriptors(end);  // the file has the permissions of its next content only now
     }
     if (!new_file) {

@@ -40,6 +40,11 @@ ManifestEntry before_rename(ManifestEntry entry, const struct stat& st) {
   return entry;
 }
 
+/// True if a user may have a right to a directory under `now` that `before` has denied.
+bool may_grant_more(const ManifestEntry& now, const ManifestEntry& before) {
+  return now.uid != before.uid || now.gid != before.gid || (now.mode & ~before.mode) != 0;
+}
+
 /// The database to which a side file named `path` belongs, or "" if `path` is not such a name.
 std::string database_of_side_file(const std::string& path) {
   if (!path.ends_with("-wal") && !path.ends_with("-shm") && !path.ends_with("-journal")) return {};
@@ -62,6 +67,17 @@ std::vector<std::string> list_if_only_side_files(const confined::Path& directory
     names.push_back(std::move(name));
   }
   return names;
+}
+
+DatabaseState state_of_log(const Store& store, const std::string& name) {
+  const auto database = store.find(name);
+  return database != nullptr ? database->state() : DatabaseState();
+}
+
+/// True if the log of `name` has yet to pass a rename to another name.
+bool is_rename_source(const Renames& renames, const std::string& name, const DatabaseState& state) {
+  return std::ranges::any_of(
+      renames, [&](const Rename& rename) { return state.pos.txid <= rename.last && rename.from == name; });
 }
 
 /// True while this node catches up after failovers that have kept every write that succeeded.
@@ -88,6 +104,7 @@ ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
   for (const auto& [path, entry] : changes_)
     if (entry.is_file()) arriving_ids_.insert(entry.file.id);
   const RenameRecord record(store_, {.entries = update.renames.empty() ? changes_ : ManifestEntries()});
+  hide_deleted_databases(update);
   write_new_paths_ahead(changes_);
   // Other removals come last, because a file may move out first, and may be a lock that guards a change.
   remove_changed([this](const std::string& path) { return is_in_the_way(path); });
@@ -107,11 +124,32 @@ ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
     store_.files().report(path, {"this node cannot store it: " + error.message, true});
   if (store_.files().lacks_files()) update.version = manifest.version();
   manifest.apply(update);
-  changes_.clear();
+  // A change set may have reached an entry's position meanwhile, and still found the former manifest.
+  std::erase_if(changes_, [](const auto& change) { return change.second.listed_at == ListedAt(); });
+  place_all(std::exchange(changes_, {}));
   written_ids_.clear();
   for (const Rename& rename : update.renames)
     if (txid_of(rename.from) <= rename.last) place_renamed(rename.from);
   return failures;
+}
+
+// I13: until its deletion arrives, only its owner can open a database that the manifest has ceased to
+// describe. Its name and its directories may be about to belong to another user.
+void ManifestApplier::hide_deleted_databases(ManifestUpdate& update) {
+  for (const auto& [path, entry] : changes_) {
+    if (store_.manifest().find(path).type != EntryType::database || !holds_database(path)) continue;
+    const std::string present = present_name(path);
+    if (entry_of(present).type == EntryType::database) continue;
+    // The readers of a database that a rename replaces can continue, so it keeps its own permissions.
+    const DatabaseState state = state_of_log(store_, path);
+    if (entry.type == EntryType::database && !entry.listed_at.is_after(state) &&
+        !is_rename_source(*renames_, path, state))
+      continue;
+    keep_former_entries(store_.manifest(), path, update);  // for a promotion
+    if (const Result<void> hidden = change_files(path, [](const struct stat& st) { return owner_only(st); });
+        hidden.has_error())
+      LOG_ERROR("cannot apply the primary's metadata to '{}': {}", path, hidden.error().message);
+  }
 }
 
 // Returns false if one rename cannot make the move, because something that a later entry changes is in the
@@ -188,8 +226,7 @@ void ManifestApplier::restore_former_attributes() {
   for (auto& [name, entries] : by_name) {
     struct stat st{};
     if (!store_.is_logged(name) || confined::stat_regular(store_.locate(name), st) != 0) continue;
-    if (manifest.find(name).type == EntryType::database && present_name(name, txid_of(name)) == name)
-      continue;
+    if (manifest.find(name).type == EntryType::database && present_name(name) == name) continue;
     // A file with private_entry() does not show which of several users it belongs to.
     if (st.st_uid != ::geteuid())
       std::erase_if(entries, [&st](const ManifestEntry& one) { return one.uid != st.st_uid; });
@@ -204,13 +241,20 @@ void ManifestApplier::restore_former_attributes() {
 Result<void> ManifestApplier::restore_attributes(const std::string& name, const ManifestEntry& entry,
                                                  const ManifestEntries& former) {
   CHECK(entry.type == EntryType::database);
+  ManifestEntry restored = entry;
   for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path)) {
     const auto directory = former.find(former_key(entry.uid, path));
-    if (store_.manifest().find(path).type != EntryType::directory && directory != former.end() &&
-        directory->second.type == EntryType::directory)
+    if (directory == former.end() || directory->second.type != EntryType::directory) continue;
+    const ManifestEntry listed = store_.manifest().find(path);
+    if (listed.type != EntryType::directory) {
       TRY(set_attributes(path, directory->second));
+    } else if (may_grant_more(listed, directory->second)) {
+      restored.mode &= 0700;  // I13: the former directory may have been its only protection
+    }
   }
-  return change_files(name, [&entry](const struct stat&) { return entry; });
+  if (restored.mode != entry.mode)
+    LOG_WARN("{}: only its owner can open it, because a directory above it has other permissions now", name);
+  return change_files(name, [&restored](const struct stat&) { return restored; });
 }
 
 void ManifestApplier::discard_changes(const FilePtr& file, const std::string& reason) {
@@ -490,29 +534,36 @@ void ManifestApplier::database_removed(const std::string& name) {
 }
 
 Txid ManifestApplier::txid_of(const std::string& name) const {
-  const auto database = store_.find(name);
-  return database != nullptr ? database->pos().txid : Txid(0);
+  return state_of_log(store_, name).pos.txid;
 }
 
-// The manifest can be ahead of the files. Returns the primary's name for the database that `name` had at
-// `txid`, or "" if a rename has replaced that database. The entry of `name` may describe another user's
-// database.
-std::string ManifestApplier::present_name(const std::string& name, Txid txid) const {
+// The manifest can be ahead of the files. Returns the primary's name for the database that `name` had in
+// `state`, or "" if another database may have taken its place. The entry of `name` may describe another
+// user's database.
+std::string ManifestApplier::present_name(const std::string& name, DatabaseState state) const {
   const std::string* present = &name;
   for (const Rename& rename : *renames_) {
+    const Txid txid = state.pos.txid;
     if (txid <= rename.last && rename.from == *present) {
+      if (txid < rename.last && state.identity != rename.first.identity) return {};  // a successor has moved
       present = &rename.to;
-      txid = rename.first.pos.txid;
+      state = rename.first;
     } else if (txid < rename.first.pos.txid && rename.to == *present) {
       return {};
     }
   }
-  return *present;
+  return entry_of(*present).listed_at.is_after(state) ? std::string() : *present;
 }
 
-// Takes a result of present_name().
+std::string ManifestApplier::present_name(const std::string& name) const {
+  return present_name(name, state_of_log(store_, name));
+}
+
+// Takes a result of present_name(). During apply(), returns the entry that the update leads to.
 ManifestEntry ManifestApplier::entry_of(const std::string& name) const {
-  return name.empty() ? ManifestEntry() : store_.manifest().find(name);
+  if (name.empty()) return {};
+  const auto change = changes_.find(name);
+  return change != changes_.end() ? change->second : store_.manifest().find(name);
 }
 
 Result<void> ManifestApplier::change_files(const std::string& name,
@@ -538,7 +589,7 @@ Result<void> ManifestApplier::prepare_directories(const std::string& name) {
 
 Result<void> ManifestApplier::prepare_database(const std::string& name, const std::string& file) {
   TRY(prepare_directories(name));
-  const std::string present = present_name(name, txid_of(name));
+  const std::string present = present_name(name);
   ManifestEntry entry = entry_of(present);
   if (entry.type != EntryType::database) entry = private_entry();  // the primary has deleted it since
   if (present != name) entry.mode &= 0700;
@@ -547,14 +598,14 @@ Result<void> ManifestApplier::prepare_database(const std::string& name, const st
 
 Result<void> ManifestApplier::prepare_move(const std::string& from, const std::string& to) {
   TRY(prepare_directories(to));
-  const ManifestEntry entry = entry_of(present_name(from, txid_of(from)));
+  const ManifestEntry entry = entry_of(present_name(from));
   return change_files(from, [&entry](const struct stat& st) { return before_rename(entry, st); });
 }
 
-Result<void> ManifestApplier::prepare_overwrite(const std::string& name, Txid txid) {
-  const std::string next = present_name(name, txid);
-  if (next == present_name(name, txid_of(name))) return {};
-  return change_files(name, [entry = entry_of(next)](const struct stat& st) {
+Result<void> ManifestApplier::prepare_overwrite(const std::string& name, const DatabaseState& next) {
+  const std::string next_name = present_name(name, next);
+  if (next_name == present_name(name)) return {};
+  return change_files(name, [entry = entry_of(next_name)](const struct stat& st) {
     const bool keeps_owner = entry.type != EntryType::database || entry.uid == st.st_uid;
     return keeps_owner ? before_rename(entry, st) : private_entry();
   });
@@ -636,7 +687,7 @@ Result<void> ManifestApplier::place_database(const std::string& name, const Mani
   CHECK(entry.type == EntryType::database);
   const auto database = store_.find(name);
   if (database == nullptr || database->deleted()) return {};  // a file of this name is a local file
-  if (present_name(name, database->pos().txid) != name) return {};
+  if (present_name(name) != name) return {};
   return change_files(name, [&entry](const struct stat&) { return entry; });
 }
 
@@ -644,7 +695,7 @@ Result<void> ManifestApplier::place_database(const std::string& name, const Mani
 void ManifestApplier::place_renamed(const std::string& name) {
   const auto database = store_.find(name);
   if (database == nullptr || database->deleted()) return;
-  const std::string present = present_name(name, database->pos().txid);
+  const std::string present = present_name(name);
   const ManifestEntry entry = entry_of(present);
   if (present == name || entry.type != EntryType::database) return;
   const Result<void> placed =

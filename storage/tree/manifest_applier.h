@@ -53,18 +53,21 @@ class ManifestApplier {
   /// Like prepare_database(), for the file of the database `from` before it moves to `to`. The file gains no
   /// rights while it has its old name.
   Result<void> prepare_move(const std::string& from, const std::string& to);
-  /// Call before the files of `name` receive the content at `txid`, and call database_arrived() afterwards.
-  /// If a rename lies between, the files keep only the rights that both databases grant.
-  Result<void> prepare_overwrite(const std::string& name, Txid txid);
+  /// Call before the files of `name` receive the content `next`, and call database_arrived() afterwards.
+  /// If a rename or a deletion lies between, the files keep only the rights that both databases grant.
+  Result<void> prepare_overwrite(const std::string& name, const DatabaseState& next);
   /// True if this applier could not change a path because the disk is full.
   bool lacks_space() const { return lacks_space_; }
 
  private:
   Txid txid_of(const std::string& name) const;
-  std::string present_name(const std::string& name, Txid txid) const;
+  std::string present_name(const std::string& name, DatabaseState state) const;
+  /// For the content that this node has under `name`.
+  std::string present_name(const std::string& name) const;
   ManifestEntry entry_of(const std::string& name) const;
   Result<void> change_files(const std::string& name, FunctionRef<ManifestEntry(const struct stat&)> wanted);
   Result<void> prepare_directories(const std::string& name);
+  void hide_deleted_databases(ManifestUpdate& update);
   Result<void> protect_renamed_databases(const std::string& directory);
   Result<void> restore_attributes(const std::string& name, const ManifestEntry& entry,
                                   const ManifestEntries& former);

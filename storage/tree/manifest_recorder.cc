@@ -65,12 +65,14 @@ std::set<std::string> directories_of(const Renames& renames) {
   return directories;
 }
 
-/// Call before `update` takes the name `name` from its database. Does nothing for other entries.
-void keep_former_entries(const Manifest& manifest, const std::string& name, ManifestUpdate& update) {
-  const ManifestEntry entry = manifest.find(name);
-  if (entry.type != EntryType::database) return;
-  for (std::string path = name; !path.empty(); path = manifest_parent(path))
-    update.former.emplace(former_key(entry.uid, path), manifest.find(path));
+/// A name keeps its ManifestEntry::listed_at while it is listed, unless a failover has taken its log back.
+ListedAt listed_at_of(const Store& store, const std::string& name) {
+  const ManifestEntry listed = store.manifest().find(name);
+  const auto database = store.find(name);
+  if (database == nullptr) return listed.listed_at;
+  const DatabaseState state = database->state();
+  if (listed.type == EntryType::database && !listed.listed_at.is_after(state)) return listed.listed_at;
+  return state.pos.txid > Txid(1) ? ListedAt{state.epoch, state.pos.txid} : ListedAt();
 }
 
 /// Any regular file counts as a database.
@@ -135,7 +137,8 @@ void ManifestRecorder::record_renames(Renames renames) const {
       if (entry.has_error()) {
         LOG_WARN("cannot replicate the metadata of '{}': {}", rename.to, entry.error().message);
       } else if (parent != update.entries.end() && parent->second.type == EntryType::directory) {
-        update.entries[rename.to] = *entry;
+        ManifestEntry& target = update.entries[rename.to] = *entry;
+        if (target.type == EntryType::database) target.listed_at = listed_at_of(store_, rename.to);
       }
     }
     number_files(update.entries, update.version.sequence);
@@ -464,6 +467,7 @@ Result<ManifestEntry> ManifestRecorder::describe(const std::string& path) const 
   }
   if (entry.type == EntryType::database && is_replicated(store_, path)) {
     store_.files().forget(path);
+    entry.listed_at = listed_at_of(store_, path);
     return entry;
   }
   // A pattern does not apply to a replicated database, which needs its directories.

@@ -516,9 +516,12 @@ def settled_position(primary, replica, database, seconds=60):
     return want
 
 
-def wait_position(source, replica, database, seconds=60):
-    """Waits for one database, where settle() cannot: if `source` is a replica or an earlier version, or another database is stuck."""
-    want = source.position(database)
+def wait_position(source, replica, database, seconds=60, earlier=None):
+    """Waits for one database, where settle() cannot: if `source` is a replica or an earlier version, or another database is stuck.
+
+    `earlier` is a former position of `source`, at which the replica will stay.
+    """
+    want = earlier or source.position(database)
     if not want:
         raise TestFailure(f"{source.name} has no position for {database}")
     wait_until(lambda: replica.position(database) == want, seconds,

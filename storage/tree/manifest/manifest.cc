@@ -249,4 +249,13 @@ void Manifest::apply(const ManifestUpdate& update) {
   if (listener_) listener_();
 }
 
+void keep_former_entries(const Manifest& manifest, const std::string& name, ManifestUpdate& update) {
+  ManifestEntry entry = manifest.find(name);
+  if (entry.type != EntryType::database) return;
+  entry.listed_at = {};
+  update.former.emplace(former_key(entry.uid, name), entry);
+  for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path))
+    update.former.emplace(former_key(entry.uid, path), manifest.find(path));
+}
+
 }  // namespace sluice::storage

@@ -106,4 +106,7 @@ class Manifest {
   std::atomic<Cursor> end_{0};                         ///< changes under mutex_
 };
 
+/// Call before `update` takes the name `name` from its database. Does nothing for other entries.
+void keep_former_entries(const Manifest& manifest, const std::string& name, ManifestUpdate& update);
+
 }  // namespace sluice::storage

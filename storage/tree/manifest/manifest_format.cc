@@ -1,6 +1,7 @@
 #include "storage/tree/manifest/manifest_format.h"
 
 #include <algorithm>
+#include <charconv>
 
 #include "storage/ltx/checksum.h"
 #include "storage/tree/manifest/extended_attributes.h"
@@ -41,6 +42,28 @@ bool is_valid_entry(const std::string& path, const ManifestEntry& entry) {
   return path.empty() ? entry.type == EntryType::directory : is_path_in_mount(path);
 }
 
+// ListedAt is encoded as a symbolic link to "EPOCH/TXID", just before the database's entry and with its path.
+// The later entry of a path replaces the earlier one, so version 0.3 reads such an update too.
+bool has_listed_at(const ManifestEntry& entry) {
+  return entry.listed_at.txid != Txid(0);
+}
+
+ManifestEntry encode_listed_at(const ListedAt& at) {
+  return {.type = EntryType::symlink,
+          .target = std::to_string(at.epoch.value()) + "/" + std::to_string(at.txid.value())};
+}
+
+Result<ListedAt> decode_listed_at(const ManifestEntry& link) {
+  const char* const end = link.target.data() + link.target.size();
+  std::uint64_t epoch = 0;
+  std::uint64_t txid = 0;
+  const char* const slash = std::from_chars(link.target.data(), end, epoch).ptr;
+  if (slash != end) std::from_chars(slash + 1, end, txid);
+  const ListedAt at{Epoch(epoch), Txid(txid)};
+  if (txid == 0 || encode_listed_at(at) != link) return bad_update("has an invalid position of a database");
+  return at;
+}
+
 Result<void> decode_entry(ByteView& input, ManifestUpdate& update) {
   if (input.size() < kEntryHeader) return bad_update("is truncated");
   const std::byte* const head = input.data();
@@ -68,8 +91,23 @@ Result<void> decode_entry(ByteView& input, ManifestUpdate& update) {
   if (entry.is_file()) {
     TRY_ASSIGN(entry.file, decode_file_version(input));
   }
+  if (type_field == static_cast<std::uint16_t>(EntryType::database) && entries.contains(path)) {
+    TRY_ASSIGN(entry.listed_at, decode_listed_at(entries.at(path)));
+  }
   entries.insert_or_assign(entries.end(), std::move(path), std::move(entry));
   return {};
+}
+
+void encode_entry(const std::string& path, const ManifestEntry& entry, std::uint16_t flags, Bytes& out) {
+  append_number<std::uint16_t>(out, flags | static_cast<std::uint16_t>(entry.type));
+  append_number<std::uint16_t>(out, entry.mode);
+  append_number<std::uint32_t>(out, entry.uid);
+  append_number<std::uint32_t>(out, entry.gid);
+  append_number<std::uint16_t>(out, path.size());
+  append_number<std::uint16_t>(out, entry.target.size() + entry.attributes.size());  // one of them is empty
+  for (const ByteView text : {as_bytes(path), as_bytes(entry.target), as_bytes(entry.attributes)})
+    out.insert(out.end(), text.begin(), text.end());
+  if (entry.is_file()) encode_file_version(entry.file, out);
 }
 
 void encode_rename(const Rename& rename, Bytes& out) {
@@ -165,20 +203,15 @@ Result<FileVersion> decode_file_version(ByteView& input) {
 }
 
 void encode_manifest_entry(const std::string& path, const ManifestEntry& entry, Bytes& out) {
-  append_number<std::uint16_t>(out, static_cast<std::uint16_t>(entry.type));
-  append_number<std::uint16_t>(out, entry.mode);
-  append_number<std::uint32_t>(out, entry.uid);
-  append_number<std::uint32_t>(out, entry.gid);
-  append_number<std::uint16_t>(out, path.size());
-  append_number<std::uint16_t>(out, entry.target.size() + entry.attributes.size());  // one of them is empty
-  for (const ByteView text : {as_bytes(path), as_bytes(entry.target), as_bytes(entry.attributes)})
-    out.insert(out.end(), text.begin(), text.end());
-  if (entry.is_file()) encode_file_version(entry.file, out);
+  if (has_listed_at(entry)) encode_entry(path, encode_listed_at(entry.listed_at), 0, out);
+  encode_entry(path, entry, 0, out);
 }
 
 std::size_t encoded_entry_bytes(const std::string& path, const ManifestEntry& entry) {
   const std::size_t groups = entry.file.groups != nullptr ? entry.file.groups->size() : 0;
-  return kEntryHeader + path.size() + entry.target.size() + entry.attributes.size() +
+  const std::size_t link =
+      has_listed_at(entry) ? kEntryHeader + path.size() + encode_listed_at(entry.listed_at).target.size() : 0;
+  return link + kEntryHeader + path.size() + entry.target.size() + entry.attributes.size() +
          (entry.is_file() ? kFileVersionHeader + groups * kGroupRecord : 0);
 }
 
@@ -188,19 +221,15 @@ Bytes encode_manifest_update(const ManifestUpdate& update) {
   append_number<std::uint32_t>(out, update.complete ? 1u : 0u);
   append_number<std::uint64_t>(out, update.version.epoch.value());
   append_number<std::uint64_t>(out, update.version.sequence);
-  append_number<std::uint32_t>(out, update.moves.size() + update.entries.size() + update.former.size());
+  const auto links = static_cast<std::size_t>(
+      std::ranges::count_if(update.entries, [](const auto& one) { return has_listed_at(one.second); }));
+  append_number<std::uint32_t>(out,
+                               update.moves.size() + links + update.entries.size() + update.former.size());
   append_number<std::uint32_t>(out, update.renames.size());
-  for (const DirectoryMove& move : update.moves) {
-    const std::size_t start = out.size();
-    encode_manifest_entry(move.from, {.target = move.to}, out);
-    store_be<std::uint16_t>(out.data() + start, kMoveEntry);
-  }
+  for (const DirectoryMove& move : update.moves)
+    encode_entry(move.from, {.target = move.to}, kMoveEntry, out);
   for (const auto& [path, entry] : update.entries) encode_manifest_entry(path, entry, out);
-  for (const auto& [path, entry] : update.former) {
-    const std::size_t start = out.size();
-    encode_manifest_entry(path, entry, out);
-    store_be<std::uint16_t>(out.data() + start, kFormerEntry | static_cast<std::uint16_t>(entry.type));
-  }
+  for (const auto& [path, entry] : update.former) encode_entry(path, entry, kFormerEntry, out);
   for (const Rename& rename : update.renames) encode_rename(rename, out);
   append_number<std::uint64_t>(out, ltx::crc64(out));
   return out;

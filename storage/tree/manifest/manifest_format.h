@@ -66,6 +66,19 @@ struct FileVersion {
   }
 };
 
+/// Where a database's log stood when the primary listed the name. Zero if the name has had no earlier
+/// content.
+struct ListedAt {
+  Epoch epoch{};
+  Txid txid{};
+
+  /// True if `copy` may hold an earlier database of the name, which the entry does not describe (I13). A copy
+  /// from an earlier epoch can have a higher TXID, because a failover may have discarded its last change
+  /// sets.
+  bool is_after(const DatabaseState& copy) const { return copy.epoch < epoch || copy.pos.txid < txid; }
+  bool operator==(const ListedAt&) const = default;
+};
+
 class Content;
 
 struct ManifestEntry {
@@ -80,11 +93,13 @@ struct ManifestEntry {
   std::shared_ptr<Content> content{};
   /// The extended attributes of an ordinary file or a directory (extended_attributes.h).
   std::string attributes{};
+  ListedAt listed_at{};  ///< of a database; zero in a former entry
 
   bool is_file() const { return type == EntryType::file; }
   bool operator==(const ManifestEntry& other) const {
     return type == other.type && uid == other.uid && gid == other.gid && mode == other.mode &&
-           target == other.target && file == other.file && attributes == other.attributes;
+           target == other.target && file == other.file && attributes == other.attributes &&
+           listed_at == other.listed_at;
   }
 };
 

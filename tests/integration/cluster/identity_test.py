@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 
-from cases import OTHER_USER, ROOT, ClusterCase, as_root, as_user, connect, settle, settled_position, wait_until
+from cases import OTHER_USER, ROOT, ClusterCase, as_root, as_user, connect, settle, settled_position, wait_position, wait_until
 from connection_process import PAUSED, ConnectionProcess, pausing_client, python_client
 from proxy import Proxy
 
@@ -736,6 +736,127 @@ class EarlyConnection(IdentityCase):
             self.open(primary.path(name), WRITE)
             self.assert_fenced(early)
             self.converged(primary, replica, name, ["a new", "added"])
+
+
+class ReusedName(IdentityCase):
+    """I13: a replica has the manifest with another user's names, but not yet the deletion of the private database "d/a.db"."""
+
+    def set_up(self, directory_mode, database_mode):
+        self.primary = self.node("primary")
+        self.link = Proxy(self.primary.port)
+        self.addCleanup(self.link.close)
+        self.replica = self.node("replica", start=False)
+        self.replica.primary_url = f"http://127.0.0.1:{self.link.port}"
+        self.replica.start()
+        os.chmod(self.primary.mount, 0o777)
+        os.mkdir(self.primary.path("d"))
+        os.chmod(self.primary.path("d"), directory_mode)
+        os.close(os.open(self.primary.path("d/a.db"), os.O_CREAT, database_mode))
+        self.replicated(self.primary, self.replica, "d/a.db")
+
+    def commit_and_delay(self, name):
+        """The replica will get one small commit, and then be stuck in a large one."""
+        with contextlib.closing(connect(self.primary.path(name))) as db:
+            db.execute(WRITE)
+            self.stuck_at = name, self.primary.position(name)
+            db.execute("CREATE TABLE large AS SELECT randomblob(3000000)")
+        self.primary.position(name)
+
+    @contextlib.contextmanager
+    def lagging(self, is_stopped=False, is_erased=False):
+        """Deletes the database before the block. Afterwards, the replica has the block's manifest, but not the deletion."""
+        self.link.cut()
+        if is_stopped:
+            self.replica.stop()
+        if is_erased:
+            self.replica.erase_data()
+        self.commit_and_delay("d/a.db")
+        os.unlink(self.primary.path("d/a.db"))
+        yield
+        self.link.bytes_per_s = 200_000
+        self.link.heal()
+        if is_stopped:
+            self.replica.start()
+        with as_root():
+            wait_position(self.primary, self.replica, self.stuck_at[0], earlier=self.stuck_at[1])
+        self.link.stall()
+        self.assert_private(self.replica)
+
+    @as_user(OTHER_USER)
+    def reuse(self, name):
+        os.makedirs(os.path.dirname(self.primary.path(name)), exist_ok=True)
+        build(self.primary.path(name), "new")
+        self.primary.position(name)
+
+    def assert_private(self, node):
+        with as_root():
+            self.assertEqual(read(node.path("d/a.db"))[0], "a old")
+        with as_user(OTHER_USER):
+            self.assertRaises(PermissionError, os.open, node.path("d/a.db"), os.O_RDONLY)
+            self.assertRaises((PermissionError, FileNotFoundError), os.open, node.path("d/a.db-wal"), os.O_RDONLY)
+
+    def catch_up(self, name):
+        self.link.bytes_per_s = None
+        self.link.heal()
+        settle(self.primary, self.replica)
+        self.assertEqual(os.stat(self.replica.path(name)).st_uid, OTHER_USER)
+        self.assertEqual(read(self.replica.path(name))[0], "a new")
+
+    def fail_over(self):
+        """The database returns to its owner, also on a new replica that reaches the promotion's position by an ordinary commit."""
+        self.primary.kill()
+        self.link.cut()
+        self.replica.stop()
+        self.replica.primary_url = None
+        self.replica.start()
+        follower = self.node("follower", self.replica)
+        settle(self.replica, follower)
+        for node in (self.replica, follower):
+            self.assert_private(node)
+            self.assertEqual(read(node.path("d/a.db")), ["a old", "added"])
+
+    def test_lagging_replica_keeps_the_deleted_database_private(self):
+        self.set_up(0o777, 0o600)
+        with self.lagging():
+            self.reuse("d/a.db")
+        self.catch_up("d/a.db")
+
+    def test_new_replica_keeps_it_private_while_it_replays_the_log(self):
+        self.set_up(0o777, 0o600)
+        with self.lagging(is_stopped=True, is_erased=True):
+            self.reuse("d/a.db")
+        self.catch_up("d/a.db")
+
+    def test_it_stays_private_if_its_successor_is_renamed(self):
+        self.set_up(0o777, 0o600)
+        with self.lagging():
+            self.reuse("d/a.db")
+            os.rename(self.primary.path("d/a.db"), self.primary.path("d/b.db"))
+        self.catch_up("d/b.db")
+
+    def test_it_stays_private_if_a_rename_brings_its_successor_into_a_new_directory(self):
+        self.set_up(0o700, 0o644)
+        self.reuse("e/a.db")
+        settle(self.primary, self.replica)
+        with self.lagging():
+            os.rmdir(self.primary.path("d"))
+            with as_user(OTHER_USER):
+                self.commit_and_delay("e/a.db")  # the rename has restarted the log of "d/a.db"
+            os.rename(self.primary.path("e"), self.primary.path("d"))
+        self.catch_up("d/a.db")
+
+    def test_returning_replica_keeps_it_private_through_a_failover(self):
+        self.set_up(0o777, 0o600)
+        with self.lagging(is_stopped=True):
+            self.reuse("d/a.db")
+        self.fail_over()
+
+    def test_reused_directory_does_not_expose_it_through_a_failover(self):
+        self.set_up(0o700, 0o644)
+        with self.lagging(is_stopped=True):
+            os.rmdir(self.primary.path("d"))
+            self.reuse("d/b.db")
+        self.fail_over()
 
 
 class RestoreAfterPromotion(IdentityCase):

@@ -16,6 +16,7 @@ ManifestUpdate sample_manifest() {
   ManifestUpdate update{{Epoch(3), 1}, true, {}};
   update.entries[""] = update.entries["d"] = directory_entry();
   update.entries["d/\xff.db"] = update.entries["d0"] = {EntryType::database, 3, 4, 0640, {}};
+  update.entries["d0"].listed_at = {Epoch(2), Txid(7)};
   update.entries["d.link"] = {EntryType::symlink, 5, 6, 0777, "../target"};
   return update;
 }
