@@ -36,6 +36,7 @@ DISTRIBUTION_CHECK = "deploy/setup --full --no-build --no-packages"
 PREPARE_IMAGES = f"$ROOT tests/deploy/prepare {PROGRAMS}"
 FOR_VERDICT = ("deploy/setup --full --no-build", "tests/support/install_servers --full")
 FOR_NIGHT = ("deploy/setup --nightly --no-build", "tests/support/install_servers --nightly")
+FETCH_SQLITE = "python3 -B tests/fault/crash_points/run.py --prepare"
 BUILD = "deploy/setup --full"
 BUILD_AT_NIGHT = "deploy/setup --nightly"
 # StreamSpeed measures speed. ManySeeds and StepsDownForGood repeat simulations, and take many minutes under a sanitizer.
@@ -53,7 +54,7 @@ VERDICT_MINUTES = 75
 # In the order in which they run. The budgets are for two cores. They add up to more than the whole, because machines differ in what they
 # do slowly.
 VERDICT = (
-    Part("build", (BUILD,), minutes=18, downloads=FOR_VERDICT),
+    Part("build", (BUILD,), minutes=20, downloads=(*FOR_VERDICT, FETCH_SQLITE)),
     Part("gate", (), RELEASE, ("gate",), minutes=12),
     Part("slow", (), RELEASE, ("slow",), minutes=11),
     Part("faults", (), RELEASE, ("faults",), minutes=11, finally_run=("python3 -B tests/runner/seeds.py",), included=(
