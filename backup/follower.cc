@@ -75,6 +75,10 @@ Result<void> install_point(const Archive& archive, const ReplayOptions& options,
                                    point.origin ? point.origin->attributes.identity : DatabaseId()});
 }
 
+bool has_rights(const storage::ManifestEntry& entry, const Attributes& attributes) {
+  return entry.uid == attributes.uid && entry.gid == attributes.gid && entry.mode == attributes.mode;
+}
+
 }  // namespace
 
 Result<void> Follower::check_may_follow(const storage::Store& local) {
@@ -213,8 +217,14 @@ Result<void> Follower::poll() {
   // I18: the tree is read after the restore points, so that it has the files of their commits.
   TRY(read_latest_tree());
   TRY(update_tree(changes));
+  const bool has_successors = std::ranges::any_of(
+      changes, [&](const auto& change) { return listed_at(change.first, changes) != storage::ListedAt(); });
   // I17: the target of a rename comes before the deletion of its source, unless that is in its way.
   for (const bool with_content : {true, false, true}) TRY(install_all(changes, with_content));
+  if (has_successors) {
+    installed_tree_.reset();
+    TRY(update_tree(changes));
+  }
   MutexLock lock(mutex_);
   for (const auto& [name, failure] : failures_)
     if (!polled_ && is_temporary(failure.error)) return with_context(name, failure.error);
@@ -336,6 +346,23 @@ bool Follower::goes_back(const std::string& name, const DatabasePoint& point) co
   return is_older && !is_other_database && !has_same_content;
 }
 
+// I13: another user's database may have taken the name, and its entry must not describe this node's copy. The
+// successor's TXIDs can be lower, so the entry loses this position once the successor is installed.
+storage::ListedAt Follower::listed_at(const std::string& name, const Changes& changes) const {
+  const auto own = local_.find(name);
+  if (own == nullptr || own->deleted()) return {};
+  const storage::ManifestEntry entry = local_.manifest().find(name);
+  const auto change = changes.find(name);
+  if (change == changes.end()) {
+    const MutexLock lock(mutex_);
+    return failures_.contains(name) ? entry.listed_at : storage::ListedAt();
+  }
+  const DatabasePoint& point = change->second.head.point;
+  if (!point.origin || point.origin->attributes.identity == own->identity()) return {};
+  if (has_rights(entry, point.origin->attributes)) return entry.listed_at;
+  return {Epoch(0), std::max(point.txid, own->pos().txid.next())};
+}
+
 /// The manifest that this node has once `changes` are installed.
 storage::ManifestEntries Follower::wanted_entries(const Changes& changes) const {
   using storage::EntryType;
@@ -357,6 +384,8 @@ storage::ManifestEntries Follower::wanted_entries(const Changes& changes) const 
     if (!change.head.has_content()) databases.erase(name);
   }
   add_databases(entries, databases, local_);
+  for (auto& [path, entry] : entries)
+    if (entry.type == EntryType::database) entry.listed_at = listed_at(path, changes);
   return entries;
 }
 
@@ -367,9 +396,7 @@ Result<void> Follower::update_tree(const Changes& changes) {
     const storage::ManifestEntry own = manifest.find(change.first);
     if (!head.has_content() || own.type != storage::EntryType::database)
       return head.has_content() || own.type == storage::EntryType::database;
-    const Attributes now =
-        head.point.origin ? head.point.origin->attributes : Attributes{own.uid, own.gid, own.mode};
-    return now.uid != own.uid || now.gid != own.gid || now.mode != own.mode;
+    return head.point.origin && !has_rights(own, head.point.origin->attributes);
   };
   if (installed_tree_ == tree_.last_read && std::ranges::none_of(changes, changes_entry) && !is_due(""))
     return {};

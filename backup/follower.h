@@ -73,7 +73,8 @@ class Follower {
   bool goes_back(const std::string& name, const DatabasePoint& point) const;
   Result<void> read_latest_tree();
   Result<void> update_tree(const Changes& changes) EXCLUDES(mutex_);
-  storage::ManifestEntries wanted_entries(const Changes& changes) const;
+  storage::ListedAt listed_at(const std::string& name, const Changes& changes) const EXCLUDES(mutex_);
+  storage::ManifestEntries wanted_entries(const Changes& changes) const EXCLUDES(mutex_);
   Result<void> install_all(Changes& changes, bool with_content) EXCLUDES(mutex_);
   Result<void> install(const std::string& name, const Change& change) EXCLUDES(mutex_);
   Result<void> install_compacted(const std::string& name, Txid txid) EXCLUDES(mutex_);

@@ -72,7 +72,9 @@ ListedAt listed_at_of(const Store& store, const std::string& name) {
   if (database == nullptr) return listed.listed_at;
   const DatabaseState state = database->state();
   if (listed.type == EntryType::database && !listed.listed_at.is_after(state)) return listed.listed_at;
-  return state.pos.txid > Txid(1) ? ListedAt{state.epoch, state.pos.txid} : ListedAt();
+  // A node may still have a whole database that a failover has lost.
+  const bool may_have_predecessor = state.pos.txid > Txid(1) || state.epoch > Epoch(1);
+  return may_have_predecessor ? ListedAt{state.epoch, state.pos.txid} : ListedAt();
 }
 
 /// Any regular file counts as a database.

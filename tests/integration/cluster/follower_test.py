@@ -10,7 +10,7 @@ import sqlite3
 import threading
 
 from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute, retention
-from cases import as_root, connect, count, settle, settled_position, wait_until
+from cases import OTHER_USER, as_root, as_user, connect, count, settle, settled_position, wait_until
 from files_test import discarded, read, shell, tree, write
 from nodes import TestFailure
 
@@ -53,6 +53,38 @@ class Follower(FollowerCase):
         self.assertEqual(dump(follower.path("wal.db/inner.db")), inner)
         self.assertEqual((discarded(follower), follower.list_data("lost+found")), ({}, []))
         self.assertIn("No problems", self.sluice("status", "--url", follower.url)[0])
+
+    def test_deleted_database_stays_private_until_its_successor_has_arrived(self):
+        primary = self.backed_up()
+        os.chmod(primary.mount, 0o777)
+        old = add_rows(primary.path("a.db"))
+        os.chmod(primary.path("a.db"), 0o600)
+        follower = self.follower()
+        self.assert_follows(primary, follower)
+        follower.stop()
+        with as_root():
+            known = set(glob.glob(f"{self.directory}/a.db/ltx/*/*.ltx"))
+        os.unlink(primary.path("a.db"))
+        with as_user(OTHER_USER):
+            new = add_rows(primary.path("a.db"), rows=500)
+        self.sync(primary)
+        primary.stop()
+        with as_root():
+            uploads = {path: read(path) for path in set(glob.glob(f"{self.directory}/a.db/ltx/*/*.ltx")) - known}
+            for path, content in uploads.items():
+                write(path, content[:200] + bytes(len(content[200:])))
+        follower.start()
+        follower.wait_ready()
+        self.assertEqual(dump(follower.path("a.db")), old)
+        with as_user(OTHER_USER):
+            self.assertRaises(PermissionError, os.open, follower.path("a.db"), os.O_RDONLY)
+        follower.stop()
+        with as_root():
+            for path, content in uploads.items():
+                write(path, content)
+        follower.start()
+        follower.wait_ready()
+        self.assertEqual((os.stat(follower.path("a.db")).st_uid, dump(follower.path("a.db"))), (OTHER_USER, new))
 
     def test_barrier_waits_for_no_interval(self):
         primary = self.backed_up(extra=["--backup-interval", "1h"])

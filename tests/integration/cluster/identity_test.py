@@ -15,6 +15,7 @@ import time
 
 from cases import OTHER_USER, ROOT, ClusterCase, as_root, as_user, connect, settle, settled_position, wait_position, wait_until
 from connection_process import PAUSED, ConnectionProcess, pausing_client, python_client
+from files_test import wait_content, write
 from proxy import Proxy
 
 RESERVED_BYTE = 0x40000001
@@ -850,6 +851,31 @@ class ReusedName(IdentityCase):
         with self.lagging(is_stopped=True):
             self.reuse("d/a.db")
         self.fail_over()
+
+    def test_database_that_a_failover_has_lost_stays_private(self):
+        """Its successor has the first TXID."""
+        self.set_up(0o777, 0o600)
+        old, new = self.primary, self.replica
+        new.stop()
+        build(old.path("d/lost.db"), "old")
+        os.chmod(old.path("d/lost.db"), 0o600)
+        old.position("d/lost.db")
+        old.kill()
+        new.primary_url = None
+        new.start()
+        with as_user(OTHER_USER), contextlib.closing(connect(new.path("d/lost.db"))) as db:
+            db.execute("CREATE TABLE large AS SELECT randomblob(3000000)")
+        new.position("d/lost.db")
+        write(new.path("listed"), b"listed")
+        link = Proxy(new.port)
+        self.addCleanup(link.close)
+        link.bytes_per_s = 200_000
+        old.primary_url = f"http://127.0.0.1:{link.port}"
+        old.start()
+        wait_content(old, "listed", b"listed")
+        link.stall()
+        with as_user(OTHER_USER):
+            self.assertRaises(PermissionError, os.open, old.path("d/lost.db"), os.O_RDONLY)
 
     def test_reused_directory_does_not_expose_it_through_a_failover(self):
         self.set_up(0o700, 0o644)
