@@ -62,7 +62,7 @@ std::optional<RestorePlan> plan_difference(Catalog catalog, Txid after, const Da
 
 /// The changes of the manifest that a new, replaced or deleted database needs, or its new owner or mode.
 Result<storage::ManifestEntries> entries_for(const storage::Manifest& manifest, const NewerState& state,
-                                             bool is_other_database) {
+                                             const storage::ListedAt& listed_at) {
   using storage::EntryType;
   const Attributes& attributes = state.point.origin->attributes;
   const auto in_use = [&](const std::string& path) {
@@ -77,10 +77,7 @@ Result<storage::ManifestEntries> entries_for(const storage::Manifest& manifest, 
   }
   if (own != EntryType::absent && own != EntryType::database) return in_use(state.name);
   entries[state.name] = {EntryType::database, attributes.uid, attributes.gid, attributes.mode};
-  // I13: this node and others may have an earlier database of the name.
-  entries[state.name].listed_at =
-      is_other_database ? storage::ListedAt{state.point.origin->epoch, state.point.origin->log_txid}
-                        : manifest.find(state.name).listed_at;
+  entries[state.name].listed_at = listed_at;
   for (std::string path = storage::manifest_parent(state.name); !path.empty();
        path = storage::manifest_parent(path)) {
     const EntryType type = manifest.find(path).type;
@@ -567,7 +564,10 @@ Result<bool> install(storage::Store& local, storage::Replica& replica, const New
   const bool is_other_database =
       before == nullptr || before->deleted() || before->identity() != origin.attributes.identity;
   if (is_deletion || state.sets_attributes || is_other_database) {
-    TRY_ASSIGN(storage::ManifestEntries entries, entries_for(local.manifest(), state, is_other_database));
+    // I13: this node and others may have an earlier database of the name.
+    const auto listed_at = is_other_database ? storage::ListedAt{origin.epoch, origin.log_txid}
+                                             : local.manifest().find(state.name).listed_at;
+    TRY_ASSIGN(storage::ManifestEntries entries, entries_for(local.manifest(), state, listed_at));
     TRY(replica.apply_manifest({local.manifest().version(), false, std::move(entries)}, promised));
     TRY(local.manifest_file().sync());
   }
