@@ -427,8 +427,11 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   if (config_.alerts.is_set() && !config_.volume)
     alerter_.emplace(config_.alerts, config_.name.empty() ? hostname_ : config_.name + " on " + hostname_,
                      store_->data_dir() + "/reported-problems", [this] { return observe_cluster(); });
-  roles_->on_change([this](const std::shared_ptr<ServingRole>& next) { role_changed(next); });
   roles_->serve(*mount_);
+  // Before role_changed() begins the backup's term, whose first upload checks the lease.
+  if (elector_ && (is_hot_restart_ || remains_primary_))
+    elector_->resume(inherited_lease_, role == Role::primary);
+  roles_->on_change([this](const std::shared_ptr<ServingRole>& next) { role_changed(next); });
   notifier_.start(mount_->access());
   if (proxy_) proxy_->serve(*roles_, elector_.get(), gate_);
   if (!std::exchange(serves_http_, true)) http_->serve(api_);
@@ -440,8 +443,6 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
       [this](const std::string& path) {
         if (const auto replica = roles_->replica()) replica->fetch_again(path);
       });
-  if (elector_ && (is_hot_restart_ || remains_primary_))
-    elector_->resume(inherited_lease_, role == Role::primary);
   if (elector_) elector_->start();
   // A request that waits for the quorum locks its directory, so nothing above may wait for such a lock.
   storage::refresh_held(*store_, mount_->access(), held);

@@ -24,9 +24,10 @@ class NodeRoles {
   storage::RoleChangeLocks& find_stuck(fuse::Mount& mount);
   /// Enables role changes. Call once the mount serves the initial role.
   void serve(fuse::Mount& mount) EXCLUDES(state_mutex_);
-  /// Sets a callback that runs in serve() and after each role change. Call before serve().
+  /// Sets a callback that runs at once and after each role change. Call it before any role can change.
   void on_change(std::function<void(const std::shared_ptr<ServingRole>&)> changed) {
     changed_ = std::move(changed);
+    changed_(now());
   }
   std::shared_ptr<ServingRole> now() const EXCLUDES(state_mutex_);
   /// True while this node's clients may write, and no other node can be the primary.
