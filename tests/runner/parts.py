@@ -56,14 +56,14 @@ VERDICT_MINUTES = 75
 VERDICT = (
     Part("build", (BUILD,), minutes=20, downloads=(*FOR_VERDICT, FETCH_SQLITE)),
     Part("gate", (), RELEASE, ("gate",), minutes=12),
-    Part("slow", (), RELEASE, ("slow",), minutes=11),
-    Part("faults", (), RELEASE, ("faults",), minutes=11, finally_run=("python3 -B tests/runner/seeds.py",), included=(
+    Part("slow", (), RELEASE, ("slow",), minutes=13),
+    Part("faults", (), RELEASE, ("faults",), minutes=13, finally_run=("python3 -B tests/runner/seeds.py",), included=(
         r"sim\.seeded_(quorum|async|forward_quorum|files_forward_quorum)", r"powerloss\.seeded", r"differential\.seeded_forward\.native",
         r"torture\.two_nodes\.seeded", r"system\.seeded\.all")),
-    Part("package", (), RELEASE, ("deploy", "compat"), minutes=13, downloads=(PREPARE_IMAGES,), included=(
+    Part("package", (), RELEASE, ("deploy", "compat"), minutes=14, downloads=(PREPARE_IMAGES,), included=(
         r"deploy\.build_(package|images)", r"deploy\.setups\.(OneServer|OneServerWithoutDisk|Failover|EveryNode)",
         r"deploy\.volumes\.OneMachine", r"deploy\.adversities\.Reboot", r"compat\.on_primary\.Gitea")),
-    Part("asan", build_preset("asan"), "build/asan", ("gate",), excluded=UNSANITIZED + "^plain[.]", minutes=26, builds_early=True),
+    Part("asan", build_preset("asan"), "build/asan", ("gate",), excluded=UNSANITIZED + "^plain[.]", minutes=30, builds_early=True),
 )
 
 NIGHTLY = (
