@@ -522,6 +522,15 @@ class Protocol(ProxyCase):
         self.assertEqual([len(one) for one in ports], [1] * len(clients))
         self.assertEqual(len(set().union(*ports)), len(clients))
 
+    def test_no_request_follows_a_body_on_a_connection_to_the_application(self):
+        """A response to an unread body can come too late for the proxy to notice it as stray bytes."""
+        for node in self.proxied_pair("--set", "proxy.target-idle-timeout=60s"):
+            connection, ports = self.connection(node), set()
+            for _ in range(3):
+                connection.request("POST", "/", b"a=b")
+                ports.add(json.load(connection.getresponse())["port"])
+            self.assertEqual(len(ports), 3, node.name)
+
     def test_body_without_a_length_ends_with_a_reset_if_it_is_cut_off(self):
         def read_all(node, path):
             client = self.raw(node, f"GET {path} HTTP/1.0\r\n\r\n".encode())
