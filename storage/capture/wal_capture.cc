@@ -183,22 +183,21 @@ Result<void> WalCapture::capture_live(const IndexState& index, Trigger trigger) 
     if (header.salts != live.salts) return busy("the WAL and its index belong to different generations");
     cursor_.follow(header);
   }
-  if (live.mx_frame < position.frame) {
+  if (live.mx_frame <= position.frame) {
+    const bool is_at_cursor = live.mx_frame == position.frame;
+    if (is_at_cursor && (live.frame_checksum == position.checksum || !valid)) return {};
     if (trigger == Trigger::tail && !writers_excluded_) {
       // The first client to connect locks DMS exclusively, and then discards the wal-index that the last
       // client left. Until it shares that lock, the old content says nothing about the WAL. A gate comes from
       // a client that is past this point.
       if (!files_.index()->is_initialized()) return {};
       // Before that client connected, capture_dead() may have taken a forwarded commit from the WAL alone.
-      if (database_.is_publishing()) return {};
+      if (!is_at_cursor && database_.is_publishing()) return {};
       TRY_ASSIGN(const IndexState again, files_.index()->read());
       if (again.state != HeaderState::valid || again.position() != index.position()) return {};
     }
-    return rescan("its live WAL ends before the last captured frame");
-  }
-  if (live.mx_frame == position.frame) {
-    if (live.frame_checksum == position.checksum || !valid) return {};
-    return rescan("the last captured WAL frame was replaced by another");
+    return rescan(is_at_cursor ? "the last captured WAL frame was replaced by another"
+                               : "its live WAL ends before the last captured frame");
   }
   const Result<void> read = frames_.read_batch(live.mx_frame, live.frame_checksum);
   if (read.has_error()) {
