@@ -18,7 +18,9 @@
 namespace sluice::storage {
 namespace {
 
-constexpr std::int64_t kFormat = 2;
+constexpr std::int64_t kFormat = 3;
+/// Its files are valid in kFormat too.
+constexpr std::int64_t kOldestFormat = 2;
 constexpr std::uint64_t kMaxNodeFile = 64 * 1024;
 
 std::string_view role_name(Role role) {
@@ -111,6 +113,7 @@ Result<bool> has_log(FileSystem& fs, const std::string& dir) {
 }
 
 struct Identity {
+  std::int64_t format = 0;
   NodeId node_id;
   std::optional<Role> last_role;
 };
@@ -122,7 +125,7 @@ Result<Identity> parse_identity(const std::string& path, ByteView bytes) {
   if (object == nullptr) return bad_identity(path, "not a JSON object");
   const auto* format = object->if_contains("format");
   if (format == nullptr || !format->is_int64()) return bad_identity(path, "no \"format\" number");
-  if (format->get_int64() != kFormat) {
+  if (format->get_int64() < kOldestFormat || format->get_int64() > kFormat) {
     return make_error(
         Errc::unsupported,
         fmt::format("{}: the data directory has format {}, this version of Sluice knows format {}; use the "
@@ -130,6 +133,7 @@ Result<Identity> parse_identity(const std::string& path, ByteView bytes) {
                     path, format->get_int64(), kFormat));
   }
   Identity identity;
+  identity.format = format->get_int64();
   const auto* id = object->if_contains("node_id");
   const auto number =
       id != nullptr && id->is_string() ? parse_hex(std::string_view(id->get_string())) : std::nullopt;
@@ -277,6 +281,8 @@ Result<void> Store::load_identity() {
   auto bytes = read_file(fs_, path, kMaxNodeFile);
   if (bytes.has_value()) {
     TRY_ASSIGN(const Identity identity, parse_identity(path, *bytes));
+    // A program for the former format would take this one's manifest for a damaged one.
+    if (identity.format != kFormat) TRY(save_identity(identity.node_id, identity.last_role));
     node_id_ = identity.node_id;
     MutexLock lock(mutex_);
     last_role_ = identity.last_role;

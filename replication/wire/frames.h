@@ -23,8 +23,8 @@
 
 namespace sluice::replication {
 
-inline constexpr std::uint32_t kMinVersion = 2;
-inline constexpr std::uint32_t kMaxVersion = 2;
+inline constexpr std::uint32_t kMinVersion = 3;
+inline constexpr std::uint32_t kMaxVersion = 3;
 
 inline constexpr std::size_t kFrameHeader = 8;       ///< u32 message length, u32 CRC-32C of the message
 inline constexpr std::size_t kMaxMessage = 1 << 20;  ///< bytes of a frame's message

@@ -1,7 +1,7 @@
 #include "storage/tree/manifest/manifest_format.h"
 
 #include <algorithm>
-#include <charconv>
+#include <utility>
 
 #include "storage/ltx/checksum.h"
 #include "storage/tree/manifest/extended_attributes.h"
@@ -17,9 +17,11 @@ constexpr std::size_t kRenameHeader = 64;
 constexpr std::size_t kUpdateTrailer = 8;
 constexpr std::size_t kFileVersionHeader = 77;
 constexpr std::size_t kGroupRecord = 40;
+constexpr std::size_t kListedAtBytes = 16;
 // Flags in the type field of an entry.
 constexpr std::uint16_t kFormerEntry = 0x8000;
 constexpr std::uint16_t kMoveEntry = 0x4000;
+constexpr std::uint16_t kHasListedAt = 0x2000;
 
 template <class T>
 void append_number(Bytes& out, std::uint64_t value) {
@@ -42,33 +44,20 @@ bool is_valid_entry(const std::string& path, const ManifestEntry& entry) {
   return path.empty() ? entry.type == EntryType::directory : is_path_in_mount(path);
 }
 
-// ListedAt is encoded as a symbolic link to "EPOCH/TXID", just before the database's entry and with its path.
-// The later entry of a path replaces the earlier one, so version 0.3 reads such an update too.
 bool has_listed_at(const ManifestEntry& entry) {
   return entry.listed_at.txid != Txid(0);
 }
 
-ManifestEntry encode_listed_at(const ListedAt& at) {
-  return {.type = EntryType::symlink,
-          .target = std::to_string(at.epoch.value()) + "/" + std::to_string(at.txid.value())};
-}
-
-Result<ListedAt> decode_listed_at(const ManifestEntry& link) {
-  const char* const end = link.target.data() + link.target.size();
-  std::uint64_t epoch = 0;
-  std::uint64_t txid = 0;
-  const char* const slash = std::from_chars(link.target.data(), end, epoch).ptr;
-  if (slash != end) std::from_chars(slash + 1, end, txid);
-  const ListedAt at{Epoch(epoch), Txid(txid)};
-  if (txid == 0 || encode_listed_at(at) != link) return bad_update("has an invalid position of a database");
-  return at;
+Result<std::uint64_t> decode_number(ByteView& input) {
+  if (input.size() < sizeof(std::uint64_t)) return bad_update("is truncated");
+  return load_be<std::uint64_t>(std::exchange(input, input.subspan(sizeof(std::uint64_t))).data());
 }
 
 Result<void> decode_entry(ByteView& input, ManifestUpdate& update) {
   if (input.size() < kEntryHeader) return bad_update("is truncated");
   const std::byte* const head = input.data();
   const auto type_field = load_be<std::uint16_t>(head);
-  const int type = type_field & ~(kFormerEntry | kMoveEntry);
+  const int type = type_field & ~(kFormerEntry | kMoveEntry | kHasListedAt);
   ManifestEntries& entries = (type_field & kFormerEntry) != 0 ? update.former : update.entries;
   const std::size_t path_size = load_be<std::uint16_t>(head + 12);
   const std::size_t target_size = load_be<std::uint16_t>(head + 14);
@@ -91,14 +80,18 @@ Result<void> decode_entry(ByteView& input, ManifestUpdate& update) {
   if (entry.is_file()) {
     TRY_ASSIGN(entry.file, decode_file_version(input));
   }
-  if (type_field == static_cast<std::uint16_t>(EntryType::database) && entries.contains(path)) {
-    TRY_ASSIGN(entry.listed_at, decode_listed_at(entries.at(path)));
+  if ((type_field & kHasListedAt) != 0) {
+    TRY_ASSIGN(const std::uint64_t epoch, decode_number(input));
+    TRY_ASSIGN(const std::uint64_t txid, decode_number(input));
+    if (entry.type != EntryType::database || txid == 0) return bad_update("has an invalid position");
+    entry.listed_at = {Epoch(epoch), Txid(txid)};
   }
   entries.insert_or_assign(entries.end(), std::move(path), std::move(entry));
   return {};
 }
 
 void encode_entry(const std::string& path, const ManifestEntry& entry, std::uint16_t flags, Bytes& out) {
+  if (has_listed_at(entry)) flags |= kHasListedAt;
   append_number<std::uint16_t>(out, flags | static_cast<std::uint16_t>(entry.type));
   append_number<std::uint16_t>(out, entry.mode);
   append_number<std::uint32_t>(out, entry.uid);
@@ -108,6 +101,9 @@ void encode_entry(const std::string& path, const ManifestEntry& entry, std::uint
   for (const ByteView text : {as_bytes(path), as_bytes(entry.target), as_bytes(entry.attributes)})
     out.insert(out.end(), text.begin(), text.end());
   if (entry.is_file()) encode_file_version(entry.file, out);
+  if (has_listed_at(entry))
+    for (const std::uint64_t number : {entry.listed_at.epoch.value(), entry.listed_at.txid.value()})
+      append_number<std::uint64_t>(out, number);
 }
 
 void encode_rename(const Rename& rename, Bytes& out) {
@@ -203,15 +199,13 @@ Result<FileVersion> decode_file_version(ByteView& input) {
 }
 
 void encode_manifest_entry(const std::string& path, const ManifestEntry& entry, Bytes& out) {
-  if (has_listed_at(entry)) encode_entry(path, encode_listed_at(entry.listed_at), 0, out);
   encode_entry(path, entry, 0, out);
 }
 
 std::size_t encoded_entry_bytes(const std::string& path, const ManifestEntry& entry) {
   const std::size_t groups = entry.file.groups != nullptr ? entry.file.groups->size() : 0;
-  const std::size_t link =
-      has_listed_at(entry) ? kEntryHeader + path.size() + encode_listed_at(entry.listed_at).target.size() : 0;
-  return link + kEntryHeader + path.size() + entry.target.size() + entry.attributes.size() +
+  return kEntryHeader + path.size() + entry.target.size() + entry.attributes.size() +
+         (has_listed_at(entry) ? kListedAtBytes : 0) +
          (entry.is_file() ? kFileVersionHeader + groups * kGroupRecord : 0);
 }
 
@@ -221,10 +215,7 @@ Bytes encode_manifest_update(const ManifestUpdate& update) {
   append_number<std::uint32_t>(out, update.complete ? 1u : 0u);
   append_number<std::uint64_t>(out, update.version.epoch.value());
   append_number<std::uint64_t>(out, update.version.sequence);
-  const auto links = static_cast<std::size_t>(
-      std::ranges::count_if(update.entries, [](const auto& one) { return has_listed_at(one.second); }));
-  append_number<std::uint32_t>(out,
-                               update.moves.size() + links + update.entries.size() + update.former.size());
+  append_number<std::uint32_t>(out, update.moves.size() + update.entries.size() + update.former.size());
   append_number<std::uint32_t>(out, update.renames.size());
   for (const DirectoryMove& move : update.moves)
     encode_entry(move.from, {.target = move.to}, kMoveEntry, out);

@@ -151,12 +151,21 @@ TEST_F(StoreTest, DamagedIdentityIsRefusedWithAdvice) {
 
 TEST_F(StoreTest, NewerFormatIsRefusedWithAdvice) {
   open();
-  write_identity(R"({"format":3,"node_id":"0000000000000001"})");
+  write_identity(R"({"format":4,"node_id":"0000000000000001"})");
   const auto store = try_open();
   ASSERT_TRUE(store.has_error());
   EXPECT_EQ(store.error().code, Errc::unsupported);
-  EXPECT_THAT(store.error().message, HasSubstr("has format 3"));
+  EXPECT_THAT(store.error().message, HasSubstr("has format 4"));
   EXPECT_THAT(store.error().message, HasSubstr("another --data directory"));
+}
+
+TEST_F(StoreTest, FormerFormatOpensAndIsClosedToItsProgram) {
+  open();
+  write_identity(R"({"format":2,"node_id":"0000000000000007","last_role":"primary"})");
+  EXPECT_EQ(open()->node_id(), NodeId(7));
+  EXPECT_EQ(open()->last_role(), Role::primary);
+  const auto identity = read_file(real_file_system(), data() + "/node.json", 4096);
+  EXPECT_THAT(std::string(as_text(identity.value())), HasSubstr(R"("format":3)"));
 }
 
 TEST_F(StoreTest, MissingIdentityIsNotReplacedWhenThereAreDatabases) {
