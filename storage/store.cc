@@ -164,7 +164,7 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   TRY(store->load_identity());
   TRY_ASSIGN(store->epochs_, EpochStore::open(fs, store->options_.data_dir + "/epochs"));
   TRY(store->clear_tmp());
-  store->files_ = std::make_unique<FileTable>(fs, store->data_dir());
+  store->files_ = std::make_unique<FileTable>(fs, store->data_dir(), store->node_id_);
   store->manifest_file_ = std::make_unique<ManifestFile>(store->fs(), store->data_dir() + "/manifest",
                                                          [&files = store->files()] { return files.sync(); });
   TRY(store->manifest_file_->load());

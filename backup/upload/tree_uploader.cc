@@ -229,6 +229,7 @@ std::set<std::string> TreeUploader::keep_only_changes(storage::ManifestUpdate& u
     touched.insert(storage::manifest_parent(path));
     if (!entry.is_file() || head_.modifications.contains(path)) touched.insert(path);
     if (entry.type == EntryType::database) entry = {};
+    entry.file.author = {};  // it matters only to a running writer
   }
   std::erase_if(update.entries, [this](const auto& change) NO_THREAD_SAFETY_ANALYSIS {
     const auto& [path, entry] = change;

@@ -5,7 +5,6 @@
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/ordinary_files.h"
-#include "storage/tree/own_versions.h"
 
 namespace sluice::server {
 namespace {
@@ -13,7 +12,6 @@ namespace {
 using fuse::Publication;
 using fuse::Published;
 using storage::PublicationStep;
-using storage::SentVersions;
 using FileOperation = replication::NameRequest::Operation;
 using FilePlace = storage::TrackedFile::Place;
 using FileState = storage::TrackedFile::State;
@@ -35,7 +33,6 @@ Published FileForwarder::publish(const storage::FilePtr& file, Publication occas
   const View own = table_.view(file);
   const auto discard = [&](const char* reason) {
     storage::ManifestApplier({store_, replica_.access()}).discard_changes(file, reason);
-    SentVersions(store_).forget(own.version.id);
   };
   if (occasion == Publication::withdrawn) {
     if (own.has_changed()) discard("a program has written it without the lock that it had asked for");
@@ -132,8 +129,6 @@ Published FileForwarder::send_file(const View& own, Publication occasion) {
     return Published::no_primary;
   }
   store_.manifest_file().save();  // the next worker would otherwise take the version for an unconfirmed one
-  if (primary_has_version(reply.answer) || reply.answer == FileAnswer::removed)
-    SentVersions(store_).forget(taken->version.id);
 
   // 4. Only a close or an fsync ends the publication.
   switch (reply.answer) {
@@ -198,8 +193,8 @@ FileForwarder::Reply FileForwarder::send_version(const View& taken, bool waits_f
     const Reply reply = send_pieces(request, taken.revision(), base);
     return reply.answer == FileAnswer::other_base ? send_pieces(request, taken.revision(), {}) : reply;
   }
-  // An unconfirmed base may be this node's own change, which another node has then made too. Replication
-  // settles it as soon as a primary answers.
+  // The primary may lack an unconfirmed base, and have an earlier version of this writer. Replication
+  // settles that as soon as a primary answers.
   const auto is_settled = [&] { return base.version.tag() == 0 || !base.version.is_unconfirmed(); };
   const auto has_settled = [&] {
     base = listed_revision(id);
@@ -209,19 +204,16 @@ FileForwarder::Reply FileForwarder::send_version(const View& taken, bool waits_f
     const Reply reply = ask({.operation = FileOperation::find, .path = to_hex(id), .version = {.id = id}});
     if (must_repeat(reply.answer) || !primary_.await(generation, has_settled)) return {FileAnswer::lost};
   }
-  // While the inode keeps its name, each listed version is one that this node has sent. So the base is read
-  // first.
+  // While the inode keeps its name, each listed version is this node's own. So the base is read first.
   while (table_.view(taken.file).place != FilePlace::replaced) {
     if (base.version.tag() == 0) return {FileAnswer::lost};  // replication is moving or removing the file
-    // Another node's equal version has arrived before the answer to this node's.
-    if (SentVersions(store_).fate_of(base.version) == SentVersions::Fate::refused) break;
     const Reply reply = send_pieces(request, taken.revision(), base);
     if (store_.epochs().lineage()->number() != epoch)
       return {FileAnswer::lost};  // the base may be unconfirmed
     if (reply.answer != FileAnswer::other_base) return reply;
     if (!primary_.await(generation, [&] { return shows_outcome(taken, reply); })) return {FileAnswer::lost};
-    const std::uint64_t refused_tag = std::exchange(base, listed_revision(id)).version.tag();
-    if (base.version.tag() == refused_tag) break;
+    const std::uint64_t refused_tag = std::exchange(base, listed_revision(id)).version.base_tag();
+    if (base.version.base_tag() == refused_tag) break;
   }
   return {FileAnswer::other_base};
 }
@@ -239,7 +231,7 @@ FileForwarder::Reply FileForwarder::send_pieces(replication::NameRequest request
   const Result<storage::ByteRanges> difference =
       blocks.difference(file, has_base ? base : storage::Revision());
   if (difference.has_error()) return {FileAnswer::failed};
-  request.piece = {.transfer = random_u64(), .base_tag = base.version.tag()};
+  request.piece = {.transfer = random_u64(), .base_tag = base.version.base_tag()};
   Reply reply;
   Bytes payload;
   // Sends the piece so far unless the next bytes can join it. Before them, the bytes from `zeros_from` are
@@ -261,19 +253,7 @@ FileForwarder::Reply FileForwarder::send_pieces(replication::NameRequest request
     if (sent.has_error()) return reply.answer != FileAnswer::ok ? reply : Reply{FileAnswer::failed};
   }
   request.piece.is_last = true;
-  // The version can arrive here before its answer, or without one. It stays `sent` if an earlier answer was
-  // lost.
-  const SentVersions versions(store_);
-  const bool is_new = !file.version.has_same_content(base.version) &&
-                      versions.fate_of(file.version) != SentVersions::Fate::sent;
-  if (is_new) ignore_error(versions.note(file.version, SentVersions::Fate::sent), "later appends fail");
-  reply = ask(request, payload);
-  // A primary that has carried out a request adds its manifest's number, also if its term then ends.
-  const bool may_be_taken = primary_has_version(reply.answer) || reply.answer == FileAnswer::lost ||
-                            (reply.answer == FileAnswer::not_primary && reply.manifest != 0);
-  if (is_new && !may_be_taken && versions.note(file.version, SentVersions::Fate::refused).has_error())
-    return {FileAnswer::failed};
-  return reply;
+  return ask(request, payload);
 }
 
 bool FileForwarder::shows_outcome(const View& taken, const Reply& reply) const {

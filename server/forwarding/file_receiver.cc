@@ -65,7 +65,7 @@ Result<void> FileReceiver::write(const Key& key, const replication::NameRequest&
   if (!staged) {
     const storage::FileTable::View present = table.find(request.version.id);
     if (present.file == nullptr) return make_error(Errc::not_found, "the file has been removed");
-    if (piece.base_tag != 0 && (present.version.tag() != piece.base_tag || present.content == nullptr))
+    if (piece.base_tag != 0 && (present.version.base_tag() != piece.base_tag || present.content == nullptr))
       return make_error(Errc::position, "the file has changed");
     staged.emplace(table, store_.fs(), table.temporary_path(), request.version,
                    piece.base_tag != 0 ? present.revision() : storage::Revision());

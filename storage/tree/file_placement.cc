@@ -67,7 +67,7 @@ Result<void> FilePlacement::put(const std::string& path, ManifestEntry& entry,
   };
   FileTable::View own = table.find(entry.file.id);
   // Two nodes can modify one version in the same way, as two counters do. Only one of them may succeed.
-  const bool has_base = expected.base_tag == 0 || expected.base_tag == own.version.tag();
+  const bool has_base = expected.base_tag == 0 || expected.base_tag == own.version.base_tag();
   bool is_there = own.content != nullptr && own.version.has_same_content(entry.file) && has_base &&
                   !is_rival(placement.store, own, entry.file);
   bool is_modified = is_there && !own.has_changed() && own.version.modified_ns != entry.file.modified_ns;

@@ -25,7 +25,6 @@
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/name_limits.h"
 #include "storage/tree/own_access.h"
-#include "storage/tree/own_versions.h"
 #include "storage/tree/start_repairs.h"
 #include "storage/types/database_name.h"
 #include "storage/walk_tree.h"
@@ -610,10 +609,7 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
   // 1. Complete an interrupted overwrite, and then find out what the disk has.
   TRY(store.files().recover());
   TRY_ASSIGN(Survey survey, survey_files(store, is_hot_restart));
-  if (!is_hot_restart) {
-    restore_extended_attributes(store);
-    SentVersions(store).forget_all();
-  }
+  if (!is_hot_restart) restore_extended_attributes(store);
   sort_unlisted_files(store, survey);
 
   // 2. Decide each name's entry.

@@ -134,7 +134,8 @@ FileTable::PublicationLock::~PublicationLock() NO_THREAD_SAFETY_ANALYSIS {
   file_->publication_mutex().unlock();
 }
 
-FileTable::FileTable(FileSystem& fs, std::string data_dir) : fs_(fs), data_dir_(std::move(data_dir)) {}
+FileTable::FileTable(FileSystem& fs, std::string data_dir, const std::atomic<NodeId>& node_id)
+    : fs_(fs), data_dir_(std::move(data_dir)), node_id_(node_id) {}
 
 // A file with a name and its content refer to each other.
 FileTable::~FileTable() {
@@ -481,7 +482,7 @@ ContentPtr FileTable::add_reader(const FilePtr& file, std::uint64_t size) {
 Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_open) {
   std::shared_ptr<const UniqueFd> descriptor;  // if this is its last user, it closes without the mutex
   Revision former;
-  FileVersion version{.is_open = is_open};
+  FileVersion version{.is_open = is_open, .author = node_id_};
   ContentPtr content;
   ByteRanges written;
   bool has_name = false;
@@ -654,7 +655,7 @@ Result<FileTable::View> FileTable::install(
     const FilePtr& former = expected.file;
     if (former != nullptr && (present == by_name_.end() || present->second != former)) return ESTALE;
     if (expected.base_tag != 0 &&
-        (former->version_.tag() != expected.base_tag || !has_bytes_of_version(*former)))
+        (former->version_.base_tag() != expected.base_tag || !has_bytes_of_version(*former)))
       return ESTALE;
     const auto file = std::make_shared<TrackedFile>(st.st_ino, trash_);
     const auto rename = [&] { return confined::rename(*source, locate(path)); };

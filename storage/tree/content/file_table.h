@@ -160,7 +160,8 @@ class FileTable {
     const FilePtr file_;
   };
 
-  FileTable(FileSystem& fs, std::string data_dir);
+  /// `node_id` outlives the table.
+  FileTable(FileSystem& fs, std::string data_dir, const std::atomic<NodeId>& node_id);
   ~FileTable();
 
   View find(const std::string& path) const EXCLUDES(mutex_);
@@ -258,7 +259,7 @@ class FileTable {
   /// What install() expects to find under the name.
   struct Expected {
     FilePtr file;                ///< nullptr accepts anything
-    std::uint64_t base_tag = 0;  ///< unless it is 0, `file` must have exactly the bytes of that version
+    std::uint64_t base_tag = 0;  ///< unless it is 0, `file` must be exactly the version with that base_tag()
   };
   /// Gives `path` a new inode with `version`, copying `content` unless it is staged. `prepare` receives the
   /// inode's temporary path, and a function that renames it to `path`, which it must call. That function
@@ -325,6 +326,7 @@ class FileTable {
 
   FileSystem& fs_;
   const std::string data_dir_;
+  const std::atomic<NodeId>& node_id_;
   const std::shared_ptr<ThreadPool> trash_ = std::make_shared<ThreadPool>("file-trash", 1);
   BlockIndex blocks_;
   RedoLog redo_log_{fs_, data_dir_};

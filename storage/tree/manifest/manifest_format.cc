@@ -22,6 +22,10 @@ constexpr std::size_t kListedAtBytes = 16;
 constexpr std::uint16_t kFormerEntry = 0x8000;
 constexpr std::uint16_t kMoveEntry = 0x4000;
 constexpr std::uint16_t kHasListedAt = 0x2000;
+// Flags of a file's version.
+constexpr unsigned kIsOpen = 1;
+constexpr unsigned kIsFound = 2;
+constexpr unsigned kHasAuthor = 4;
 
 template <class T>
 void append_number(Bytes& out, std::uint64_t value) {
@@ -46,6 +50,10 @@ bool is_valid_entry(const std::string& path, const ManifestEntry& entry) {
 
 bool has_listed_at(const ManifestEntry& entry) {
   return entry.listed_at.txid != Txid(0);
+}
+
+bool has_author(const FileVersion& version) {
+  return version.author != NodeId(0);
 }
 
 Result<std::uint64_t> decode_number(ByteView& input) {
@@ -168,25 +176,32 @@ void encode_file_version(const FileVersion& version, Bytes& out) {
         static_cast<std::uint64_t>(version.published_ms)})
     append_number<std::uint64_t>(out, number);
   out.insert(out.end(), version.digest.begin(), version.digest.end());
-  out.push_back(static_cast<std::byte>((version.is_open ? 1 : 0) | (version.is_found ? 2 : 0)));
+  out.push_back(static_cast<std::byte>((version.is_open ? kIsOpen : 0) | (version.is_found ? kIsFound : 0) |
+                                       (has_author(version) ? kHasAuthor : 0)));
   append_number<std::uint32_t>(out, version.groups != nullptr ? version.groups->size() : 0);
+  if (has_author(version)) append_number<std::uint64_t>(out, version.author.value());
   if (version.groups != nullptr) encode_group_digests(*version.groups, out);
 }
 
 Result<FileVersion> decode_file_version(ByteView& input) {
   if (input.size() < kFileVersionHeader) return bad_update("is truncated");
   const auto u64 = [&input](std::size_t offset) { return load_be<std::uint64_t>(input.data() + offset); };
+  const auto flags = std::to_integer<unsigned>(input[72]);
   FileVersion version{.id = u64(0),
                       .size = u64(8),
                       .modified_ns = static_cast<std::int64_t>(u64(16)),
                       .sequence = u64(24),
                       .published_ms = static_cast<std::int64_t>(u64(32)),
-                      .is_open = (input[72] & std::byte{1}) != std::byte{0},
-                      .is_found = (input[72] & std::byte{2}) != std::byte{0}};
+                      .is_open = (flags & kIsOpen) != 0,
+                      .is_found = (flags & kIsFound) != 0};
   std::ranges::copy(input.subspan(40, version.digest.size()), version.digest.begin());
   if (version.size > INT64_MAX) return bad_update("has an impossible file size");
   const std::size_t count = load_be<std::uint32_t>(input.data() + 73);
   input = input.subspan(kFileVersionHeader);
+  if ((flags & kHasAuthor) != 0) {
+    TRY_ASSIGN(const std::uint64_t author, decode_number(input));
+    version.author = NodeId(author);
+  }
   if (input.size() / kGroupRecord < count) return bad_update("is truncated");
   GroupDigests groups;
   for (; groups.size() < count; input = input.subspan(kGroupRecord)) {
@@ -205,7 +220,7 @@ void encode_manifest_entry(const std::string& path, const ManifestEntry& entry, 
 std::size_t encoded_entry_bytes(const std::string& path, const ManifestEntry& entry) {
   const std::size_t groups = entry.file.groups != nullptr ? entry.file.groups->size() : 0;
   return kEntryHeader + path.size() + entry.target.size() + entry.attributes.size() +
-         (has_listed_at(entry) ? kListedAtBytes : 0) +
+         (has_listed_at(entry) ? kListedAtBytes : 0) + (has_author(entry.file) ? sizeof(std::uint64_t) : 0) +
          (entry.is_file() ? kFileVersionHeader + groups * kGroupRecord : 0);
 }
 

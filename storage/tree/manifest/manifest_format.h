@@ -48,6 +48,9 @@ struct FileVersion {
   bool is_found = false;
   /// Set if the file has several groups. `digest` covers them, so they are not compared.
   std::shared_ptr<const GroupDigests> groups{};
+  /// The node that took the version from its inode. The bytes cannot show that, because two nodes can modify
+  /// one version in the same way, as two counters do. Zero if unknown, as in a backup.
+  NodeId author{};
 
   bool has_same_content(const FileVersion& other) const {
     return size == other.size && digest == other.digest;
@@ -56,13 +59,15 @@ struct FileVersion {
   bool is_unconfirmed() const { return sequence == kUnconfirmed; }
   /// Names the content in a request. Only the whole digest proves it.
   std::uint64_t tag() const { return load_be<std::uint64_t>(digest.data()); }
+  /// Names the version on which a modification builds. Another node's equal one has another tag.
+  std::uint64_t base_tag() const { return tag() ^ author.value(); }
   std::uint64_t group_count() const { return (size + kGroupBytes - 1) / kGroupBytes; }
   /// Groups with equal keys have equal content. The key of a group beyond the end is zero.
   Digest group_key(std::uint64_t index) const;
   bool operator==(const FileVersion& other) const {
     return id == other.id && has_same_content(other) && modified_ns == other.modified_ns &&
            sequence == other.sequence && published_ms == other.published_ms && is_open == other.is_open &&
-           is_found == other.is_found;
+           is_found == other.is_found && author == other.author;
   }
 };
 

@@ -244,6 +244,17 @@ class TwoWriters(FilesCase):
         self.expect_error(errno.EIO, os.close, own)
         assert_content(primary, replica, "log", b"line")
 
+    def test_equal_append_of_another_node_does_not_stand_in_for_a_lost_request(self):
+        primary, link, replica = self.linked_pair(FORWARD)
+        own = os.open(replica.path("log"), APPEND)
+        link.stall()
+        with open(primary.path("log"), "ab", 0) as log:
+            append_in_one_tick(log.fileno(), b"line")
+        append_in_one_tick(own, b"line")
+        threading.Timer(0.2, lambda: (link.cut(), link.heal())).start()
+        self.expect_error(errno.EIO, os.close, own)
+        assert_content(primary, replica, "log", b"line")
+
     def test_equal_beginning_of_another_node_is_not_taken_for_an_earlier_version(self):
         primary, link, replica = self.linked_pair(FORWARD)
         own = os.open(replica.path("log"), APPEND)
@@ -266,7 +277,7 @@ class TwoWriters(FilesCase):
                     log.write(b"line")
                     os.close(os.dup(log.fileno()))
             in_parallel(append, range(3))
-        self.assertEqual((read(primary.path("log")), replica.list_data("sent")), (b"line" * 120, []))
+        self.assertEqual(read(primary.path("log")), b"line" * 120)
 
     def test_equal_append_of_a_successor_does_not_stand_in_for_a_lost_one(self):
         """The successor has the empty log, or creates its own."""

@@ -376,9 +376,27 @@ TEST_F(ApplyTree, ReplicasChangeIsRefusedIfThePrimaryHasJustMadeTheSameOne) {
   recorder.publish_all(access);
   const Revision same = table.find("counter").revision();
   const Result<void> replaced = recorder.replace(same.version, same.content, {primary.store(), &access},
-                                                 table.find("base").version.tag());
+                                                 table.find("base").version.base_tag());
   ASSERT_TRUE(replaced.has_error());
   EXPECT_EQ(replaced.error().code, Errc::position);
+}
+
+TEST_F(ApplyTree, ReplicasChangeIsRefusedIfItsBaseIsAnEqualVersionOfAnotherNode) {
+  FileTable& table = primary.store().files();
+  PlainDirAccess access(primary.store().fs_dir());
+  std::ofstream(primary.path("log")) << "a";
+  std::ofstream(primary.path("next")) << "ab";
+  recorder.record_subtree("");
+  recorder.publish_all(access);
+  FileVersion base = table.find("log").version;
+  Revision next = table.find("next").revision();
+  next.version.id = base.id;
+  const auto replace = [&](NodeId base_author) {
+    base.author = base_author;
+    return recorder.replace(next.version, next.content, {primary.store(), &access}, base.base_tag());
+  };
+  EXPECT_TRUE(replace(replica.store().node_id()).has_error());
+  EXPECT_TRUE(replace(primary.store().node_id()).has_value());
 }
 
 }  // namespace

@@ -30,7 +30,8 @@ struct Copy {
   Revision publish() { return table.take_version(file, true)->revision(); }
 
   test::TempDir directory;
-  FileTable table{real_file_system(), directory.path()};
+  const std::atomic<NodeId> node_id{NodeId(1)};
+  FileTable table{real_file_system(), directory.path(), node_id};
   UniqueFd fd;
   FilePtr file;
 };

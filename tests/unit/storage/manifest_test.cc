@@ -17,6 +17,7 @@ ManifestUpdate sample_manifest() {
   update.entries[""] = update.entries["d"] = directory_entry();
   update.entries["d/\xff.db"] = update.entries["d0"] = {EntryType::database, 3, 4, 0640, {}};
   update.entries["d0"].listed_at = {Epoch(2), Txid(7)};
+  update.entries["e"] = {.type = EntryType::file, .file = {.id = 8, .author = NodeId(9)}};
   update.entries["d.link"] = {EntryType::symlink, 5, 6, 0777, "../target"};
   return update;
 }
