@@ -5,6 +5,10 @@
 namespace sluice::replication {
 namespace {
 
+bool has_same_rights(const storage::ManifestEntry& a, const storage::ManifestEntry& b) {
+  return a.type == b.type && a.uid == b.uid && a.gid == b.gid && a.mode == b.mode;
+}
+
 /// Returns ManifestUpdate::former entries for the databases that `other` lists and `own` does not, and for
 /// their directories. Where the two disagree about a path's permissions, only the database's owner keeps
 /// access.
@@ -16,15 +20,17 @@ storage::ManifestEntries former_entries_of_unlisted_databases(const storage::Man
   for (const auto& [name, database] : other.entries) {
     if (database.type != EntryType::database || own.find(name).type == EntryType::database) continue;
     bool agrees = true;
-    for (std::string path = name; !path.empty(); path = storage::manifest_parent(path)) {
+    std::vector<std::string> paths = storage::directories_above(name);
+    paths.push_back(name);
+    for (const std::string& path : paths) {
       const auto theirs = other.entries.find(path);
       if (theirs == other.entries.end()) continue;  // the sender omits entries that this node has
       const std::string key = storage::former_key(database.uid, path);
       const storage::ManifestEntry listed = own.find(path);
       storage::ManifestEntry former = theirs->second;
       former.listed_at = {};
-      agrees = agrees && (listed.type == EntryType::absent || listed == former) &&
-               (!known.contains(key) || known.at(key) == former);
+      if (listed.type != EntryType::absent && !has_same_rights(listed, former)) agrees = false;
+      if (known.contains(key) && !has_same_rights(known.at(key), former)) agrees = false;
       if (path == name || !known.contains(key)) added[key] = former;
     }
     if (!agrees) added.at(storage::former_key(database.uid, name)).mode &= 0700;

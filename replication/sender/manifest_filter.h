@@ -15,8 +15,11 @@ class ManifestFilter {
   bool apply(const DatabaseFilter& databases, storage::ManifestUpdate& update) {
     if (!databases.is_partial()) return true;
     if (update.complete) sent_.clear();
-    update.version = {};    // an election must never prefer an incomplete manifest
-    update.former.clear();  // only a promotion needs them
+    update.version = {};  // an election must never prefer an incomplete manifest
+    std::erase_if(update.former, [&databases](const auto& former) {
+      return former.second.type != storage::EntryType::database ||
+             !databases.matches(storage::former_path(former.first));
+    });
     for (auto it = update.entries.begin(); it != update.entries.end();) {
       auto& [path, entry] = *it;
       const bool is_directory = entry.type == storage::EntryType::directory;
@@ -34,7 +37,7 @@ class ManifestFilter {
     std::erase_if(update.renames, [&databases](const storage::Rename& rename) {
       return !databases.matches(rename.from) || !databases.matches(rename.to);
     });
-    return update.complete || !update.entries.empty() || !update.renames.empty();
+    return update.complete || !update.entries.empty() || !update.renames.empty() || !update.former.empty();
   }
 
  private:

@@ -40,11 +40,6 @@ ManifestEntry before_rename(ManifestEntry entry, const struct stat& st) {
   return entry;
 }
 
-/// True if a user may have a right to a directory under `now` that `before` has denied.
-bool may_grant_more(const ManifestEntry& now, const ManifestEntry& before) {
-  return now.uid != before.uid || now.gid != before.gid || (now.mode & ~before.mode) != 0;
-}
-
 /// The database to which a side file named `path` belongs, or "" if `path` is not such a name.
 std::string database_of_side_file(const std::string& path) {
   if (!path.ends_with("-wal") && !path.ends_with("-shm") && !path.ends_with("-journal")) return {};
@@ -78,6 +73,14 @@ DatabaseState state_of_log(const Store& store, const std::string& name) {
 bool is_rename_source(const Renames& renames, const std::string& name, const DatabaseState& state) {
   return std::ranges::any_of(
       renames, [&](const Rename& rename) { return state.pos.txid <= rename.last && rename.from == name; });
+}
+
+/// True if a recent database of this name has belonged to another user than `uid`.
+bool has_had_other_owner(const Manifest& manifest, const std::string& name, std::uint32_t uid) {
+  return std::ranges::any_of(manifest.former(), [&](const auto& former) {
+    const auto& [key, entry] = former;
+    return entry.type == EntryType::database && entry.uid != uid && former_path(key) == name;
+  });
 }
 
 /// True while this node catches up after failovers that have kept every write that succeeded.
@@ -222,7 +225,7 @@ void ManifestApplier::restore_former_attributes() {
       ignore_error(set_attributes(database->name(), manifest.find(database->name())), "it keeps its mode");
   std::map<std::string, std::vector<ManifestEntry>> by_name;
   for (const auto& [key, entry] : former)
-    if (entry.type == EntryType::database) by_name[key.substr(key.find('/') + 1)].push_back(entry);
+    if (entry.type == EntryType::database) by_name[former_path(key)].push_back(entry);
   for (auto& [name, entries] : by_name) {
     struct stat st{};
     if (!store_.is_logged(name) || confined::stat_regular(store_.locate(name), st) != 0) continue;
@@ -242,7 +245,7 @@ Result<void> ManifestApplier::restore_attributes(const std::string& name, const 
                                                  const ManifestEntries& former) {
   CHECK(entry.type == EntryType::database);
   ManifestEntry restored = entry;
-  for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path)) {
+  for (const std::string& path : directories_above(name)) {
     const auto directory = former.find(former_key(entry.uid, path));
     if (directory == former.end() || directory->second.type != EntryType::directory) continue;
     const ManifestEntry listed = store_.manifest().find(path);
@@ -604,23 +607,29 @@ Result<void> ManifestApplier::prepare_move(const std::string& from, const std::s
 
 Result<void> ManifestApplier::prepare_overwrite(const std::string& name, const DatabaseState& next) {
   const std::string next_name = present_name(name, next);
-  if (next_name == present_name(name)) return {};
-  return change_files(name, [entry = entry_of(next_name)](const struct stat& st) {
-    const bool keeps_owner = entry.type != EntryType::database || entry.uid == st.st_uid;
+  const ManifestEntry entry = entry_of(next_name);
+  const bool is_listed = entry.type == EntryType::database;
+  const bool is_same_database =
+      is_listed ? next_name == present_name(name) : next.identity == state_of_log(store_, name).identity;
+  if (is_same_database) return {};
+  return change_files(name, [&](const struct stat& st) {
+    const bool keeps_owner =
+        is_listed ? entry.uid == st.st_uid : !has_had_other_owner(store_.manifest(), name, st.st_uid);
     return keeps_owner ? before_rename(entry, st) : private_entry();
   });
 }
 
-// Prevents this leak: on the primary, a user renames another user's private directory, and creates a
-// directory of their own under the old name. Here the databases are still in the old directory, which is
-// about to get the new one's owner and mode. They therefore become readable only by their owner until their
-// renames arrive.
+// `directory` is about to grant more, and may be the only protection of databases that a rename has moved
+// away or replaced on the primary. Only their owners can read them until those renames arrive.
 Result<void> ManifestApplier::protect_renamed_databases(const std::string& directory) {
+  const auto protect = [&](const std::string& name, Txid last) -> Result<void> {
+    const bool is_below = directory.empty() || is_at_or_below(name, directory);
+    if (!is_below || txid_of(name) > last || !holds_database(name)) return {};
+    return change_files(name, [](const struct stat& st) { return owner_only(st); });
+  };
   for (const Rename& rename : *renames_) {
-    const auto database = rename.from.starts_with(directory + "/") ? store_.find(rename.from) : nullptr;
-    if (database == nullptr || database->pos().txid > rename.last.next()) continue;
-    if (holds_database(rename.from))
-      TRY(change_files(rename.from, [](const struct stat& st) { return owner_only(st); }));
+    TRY(protect(rename.from, rename.last.next()));
+    TRY(protect(rename.to, Txid(rename.first.pos.txid.value() - 1)));
   }
   return {};
 }
@@ -825,7 +834,7 @@ Result<void> ManifestApplier::set_attributes(const std::string& path, const Mani
   struct stat st{};
   if (entry.type == EntryType::directory && !renames_->empty() &&
       confined::stat(store_.locate(path), st) == 0 &&
-      (st.st_uid != entry.uid || st.st_gid != entry.gid || (entry.mode & ~st.st_mode) != 0))
+      may_grant_more(entry, {EntryType::directory, st.st_uid, st.st_gid, st.st_mode}))
     TRY(protect_renamed_databases(path));
   const Result<void> set = set_owner_and_mode(store_.locate(path), entry);
   if (placement_.access != nullptr) placement_.access->invalidate(path, kBeyondAnyFile, 1);

@@ -203,6 +203,24 @@ void Manifest::move_entries(const DirectoryMove& move) {
   size_bytes_ = size_bytes_ + moved.size() * move.to.size() - moved.size() * move.from.size();
 }
 
+// I13: a directory's newer entry hides the one that may have been an earlier database's only protection.
+void Manifest::add_former(ManifestEntries added) {
+  for (const auto& [key, entry] : added) {
+    if (entry.type != EntryType::directory) continue;
+    const auto known = std::ranges::find(former_.rbegin(), former_.rend(), key, &FormerEntry::path);
+    if (known == former_.rend() || known->entry.type != EntryType::directory) continue;
+    const bool is_wider = may_grant_more(entry, known->entry);
+    former_.erase(std::next(known).base());  // each deletion repeats it, which must not crowd out databases
+    if (!is_wider) continue;
+    for (ManifestEntries earlier = former_since(0); auto& [below, database] : range_below(earlier, key)) {
+      database.mode &= 0700;
+      if (database.type == EntryType::database) added.try_emplace(below, database);
+    }
+  }
+  for (const auto& [key, entry] : added) former_.push_back({end_.load(), key, entry});
+  while (former_.size() > kMaxFormerEntries) former_.pop_front();
+}
+
 void Manifest::apply(const ManifestUpdate& update) {
   ManifestEntries changes = difference(update);
   const bool has_other_renames = update.complete ? update.renames != *renames() : !update.renames.empty();
@@ -226,8 +244,7 @@ void Manifest::apply(const ManifestUpdate& update) {
       if (update.complete) complete_below_ = end_.load() + 1;  // only a complete update can remove a rename
       renamed_at_.resize(renames_->size(), end_.load());
     }
-    for (const auto& [path, entry] : new_former) former_.push_back({end_.load(), path, entry});
-    while (former_.size() > kMaxFormerEntries) former_.pop_front();
+    add_former(new_former);
     const Cursor end = end_.load() + update.moves.size() + changes.size();
     for (Cursor at = end_.load(); const DirectoryMove& move : update.moves) {
       move_entries(move);
@@ -254,7 +271,7 @@ void keep_former_entries(const Manifest& manifest, const std::string& name, Mani
   if (entry.type != EntryType::database) return;
   entry.listed_at = {};
   update.former.emplace(former_key(entry.uid, name), entry);
-  for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path))
+  for (const std::string& path : directories_above(name))
     update.former.emplace(former_key(entry.uid, path), manifest.find(path));
 }
 

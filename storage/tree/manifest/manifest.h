@@ -86,6 +86,7 @@ class Manifest {
   ManifestUpdate read_locked(Cursor& cursor, Moves moves) const REQUIRES(mutex_);
   void set_entry(const std::string& path, ManifestEntry entry) REQUIRES(mutex_);
   void move_entries(const DirectoryMove& move) REQUIRES(mutex_);
+  void add_former(ManifestEntries added) REQUIRES(mutex_);
   ManifestEntries former_since(Cursor cursor) const REQUIRES(mutex_);
 
   std::function<void()> listener_;

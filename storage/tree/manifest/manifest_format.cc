@@ -275,4 +275,10 @@ std::string manifest_parent(const std::string& path) {
   return path.substr(0, slash == std::string::npos ? 0 : slash);
 }
 
+std::vector<std::string> directories_above(std::string path) {
+  std::vector<std::string> directories;
+  while (!path.empty()) directories.push_back(path = manifest_parent(path));
+  return directories;
+}
+
 }  // namespace sluice::storage

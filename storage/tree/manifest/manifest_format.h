@@ -152,8 +152,9 @@ struct ManifestUpdate {
   ManifestEntries entries{};
   Renames renames{};  ///< all of them if `complete`; otherwise the new ones
   /// The last entries of databases that were deleted, replaced or renamed, and of the directories above them.
-  /// Each key is "UID/PATH", with the database's owner, so that another user's reuse of a name replaces no
-  /// entry. A failover can undo such a change (I13). All recent ones if `complete`; otherwise the new ones.
+  /// Each key is "UID/PATH", or "UID" for the root, with the database's owner, so that another user's reuse
+  /// of a name replaces no entry. A failover can undo such a change (I13). All recent ones if `complete`;
+  /// otherwise the new ones.
   ManifestEntries former{};
   DirectoryMoves moves{};  ///< they take effect before `entries`; none if `complete`
   bool operator==(const ManifestUpdate&) const = default;
@@ -161,7 +162,16 @@ struct ManifestUpdate {
 
 /// A key of ManifestUpdate::former.
 inline std::string former_key(std::uint32_t uid, const std::string& path) {
-  return std::to_string(uid) + "/" + path;
+  return path.empty() ? std::to_string(uid) : std::to_string(uid) + "/" + path;
+}
+/// The path in the key of a former database.
+inline std::string former_path(const std::string& key) {
+  return key.substr(key.find('/') + 1);
+}
+
+/// True if a user may have a right to a directory under `now` that `before` has denied.
+inline bool may_grant_more(const ManifestEntry& now, const ManifestEntry& before) {
+  return now.uid != before.uid || now.gid != before.gid || (now.mode & ~before.mode) != 0;
 }
 
 /// Appends the index and the digest of each group.
@@ -197,5 +207,7 @@ auto range_below(Map& paths, const std::string& directory) -> IteratorRange<decl
 }
 /// The directory that contains `path`. The root is its own parent.
 std::string manifest_parent(const std::string& path);
+/// From the parent of `path` up to the root.
+std::vector<std::string> directories_above(std::string path);
 
 }  // namespace sluice::storage

@@ -7,6 +7,7 @@
 #include "storage/recovery/renames.h"
 #include "storage/tree/file_placement.h"
 #include "storage/tree/manifest/manifest_file.h"
+#include "storage/tree/manifest_applier.h"
 #include "storage/tree/manifest_recorder.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/tree/placement.h"
@@ -272,6 +273,66 @@ TEST_F(ApplyTree, PromotionGivesADatabaseToNoLaterUserOfItsName) {
   ASSERT_TRUE(replica.apply("a.db", change).has_value());
   promote();
   EXPECT_EQ(std::pair(published("a.db").uid, published("a.db").mode), std::pair(::geteuid(), 0600u));
+}
+
+TEST_F(ApplyTree, PromotionKeepsADeletedDatabasePrivateInADirectoryThatWasOpenedSince) {
+  const auto set_mode = [this](const std::string& directory, unsigned mode) {
+    fs::permissions(primary.path(directory), fs::perms(mode));
+    recorder.record_subtree("");
+    send_manifest();
+  };
+  for (const std::string name : {"a.db", "d/a.db", "d/later.db"}) create(name, 0644);
+  set_mode("", 0700);
+  remove_directory("a.db");
+  set_mode("", 0755);
+  set_mode("d", 0700);
+  remove_directory("d/a.db");
+  set_mode("d", 0755);
+  remove_directory("d/later.db");
+  promote();
+  EXPECT_EQ(published("a.db").mode, 0600u);
+  EXPECT_EQ(published("d/a.db").mode, 0600u);
+  EXPECT_EQ(published("d/later.db").mode, 0644u);
+}
+
+TEST_F(ApplyTree, DatabaseThatARenameReplacesStaysPrivateWhenItsDirectoryIsOpened) {
+  for (const std::string directory : {"d", ""}) {
+    const std::string name = fs::path(directory) / "a.db";
+    create(name, 0644);
+    fs::permissions(primary.path(directory), fs::perms(0700));
+    create(name + ".new", 0644);
+    move_database(name + ".new", name);
+    send_manifest();
+    EXPECT_EQ(fs::status(replica.path(name)).permissions(), fs::perms(0644)) << "its readers continue";
+    fs::permissions(primary.path(directory), fs::perms(0755));
+    recorder.record_attributes(directory);
+    send_manifest();
+    EXPECT_EQ(fs::status(replica.path(name)).permissions(), fs::perms(0600)) << name;
+  }
+}
+
+TEST_F(ApplyTree, SnapshotOfADeletedSuccessorDoesNotBelongToTheFormerOwner) {
+  const auto give_to = [this](uid_t user) {
+    std::ofstream(primary.path("a.db"), std::ios::app).close();
+    ASSERT_EQ(::chown(primary.path("a.db").c_str(), user, user), 0);
+    recorder.record_subtree("");
+  };
+  const auto owner_for = [this](const DatabaseState& next) {
+    PlainDirAccess access(replica.store().fs_dir());
+    EXPECT_TRUE(ManifestApplier({replica.store(), &access}).prepare_overwrite("a.db", next).has_value());
+    return replica.store().stat("a.db").transform([](const struct stat& st) { return st.st_uid; });
+  };
+  create("a.db", 0644);
+  give_to(4001);
+  send_manifest();
+  remove_directory("a.db");
+  DatabaseState successor = replica.store().find("a.db")->state();
+  successor.identity = DatabaseId(successor.identity.value() ^ 1);
+  EXPECT_EQ(owner_for(successor), 4001u) << "no other user has had the name";
+  give_to(4002);
+  remove_directory("a.db");
+  EXPECT_EQ(owner_for(replica.store().find("a.db")->state()), 4001u);
+  EXPECT_EQ(owner_for(successor), ::geteuid());
 }
 
 TEST_F(ApplyTree, SnapshotOfADeletionRemovesTheSourceOfAFailedMove) {

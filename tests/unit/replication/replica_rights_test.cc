@@ -138,7 +138,9 @@ TEST(ManifestFilter, SendsOnlyThePathsOfTheSubscription) {
               ElementsAre(Key(""), Key("tenants"), Key("tenants/eu"), Key("tenants/eu/a.db")));
 
   update.entries = {{"main.db", {}}, {"tenants/eu/a.db", {}}};
+  update.former = {{"7/main.db", {EntryType::database}}, {"7/tenants/eu/a.db", {EntryType::database}}};
   ASSERT_TRUE(filter.apply(databases, update));
+  EXPECT_THAT(update.former, ElementsAre(Key("7/tenants/eu/a.db")));
   EXPECT_THAT(update.entries, ElementsAre(Key("tenants/eu/a.db")));
 }
 
