@@ -380,7 +380,8 @@ Result<void> CatchUp::fetch_files() {
     return is_unused_directory;
   };
   for (const auto& [path, entry] : tree.entries) {
-    const storage::ManifestEntry own = local_.manifest().find(path);
+    storage::ManifestEntry own = local_.manifest().find(path);
+    own.file.author = {};  // the backup stores none
     const std::string parent = storage::manifest_parent(path);
     const bool has_place =
         update.entries.contains(parent) || local_.manifest().find(parent).type == EntryType::directory;

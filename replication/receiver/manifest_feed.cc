@@ -5,10 +5,6 @@
 namespace sluice::replication {
 namespace {
 
-bool has_same_rights(const storage::ManifestEntry& a, const storage::ManifestEntry& b) {
-  return a.type == b.type && a.uid == b.uid && a.gid == b.gid && a.mode == b.mode;
-}
-
 /// Returns ManifestUpdate::former entries for the databases that `other` lists and `own` does not, and for
 /// their directories. Where the two disagree about a path's permissions, only the database's owner keeps
 /// access.
@@ -29,8 +25,11 @@ storage::ManifestEntries former_entries_of_unlisted_databases(const storage::Man
       const storage::ManifestEntry listed = own.find(path);
       storage::ManifestEntry former = theirs->second;
       former.listed_at = {};
-      if (listed.type != EntryType::absent && !has_same_rights(listed, former)) agrees = false;
-      if (known.contains(key) && !has_same_rights(known.at(key), former)) agrees = false;
+      const auto disagrees = [&](const storage::ManifestEntry& now) {
+        return path == name ? now != former : now.type != former.type || storage::may_grant_more(now, former);
+      };
+      if (listed.type != EntryType::absent && disagrees(listed)) agrees = false;
+      if (known.contains(key) && disagrees(known.at(key))) agrees = false;
       if (path == name || !known.contains(key)) added[key] = former;
     }
     if (!agrees) added.at(storage::former_key(database.uid, name)).mode &= 0700;

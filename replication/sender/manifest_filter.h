@@ -34,9 +34,10 @@ class ManifestFilter {
       }
       ++it;
     }
-    std::erase_if(update.renames, [&databases](const storage::Rename& rename) {
-      return !databases.matches(rename.from) || !databases.matches(rename.to);
-    });
+    // I13: the replica must know that a database is being replaced, but not by which.
+    std::erase_if(update.renames, [&databases](const auto& rename) { return !databases.matches(rename.to); });
+    for (storage::Rename& rename : update.renames)
+      if (!databases.matches(rename.from)) rename.from.clear();
     return update.complete || !update.entries.empty() || !update.renames.empty() || !update.former.empty();
   }
 

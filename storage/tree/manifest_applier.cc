@@ -40,6 +40,17 @@ ManifestEntry before_rename(ManifestEntry entry, const struct stat& st) {
   return entry;
 }
 
+/// For a file with the attributes `st` that gets the content of any one of `databases`.
+ManifestEntry common_rights(const std::vector<ManifestEntry>& databases, const struct stat& st) {
+  if (databases.empty()) return owner_only(st);
+  ManifestEntry common{EntryType::database, st.st_uid, st.st_gid, st.st_mode & 0777, {}};
+  for (const ManifestEntry& database : databases) {
+    if (database.uid != st.st_uid) return private_entry();
+    common.mode &= database.gid == st.st_gid ? database.mode : 0700;
+  }
+  return common;
+}
+
 /// The database to which a side file named `path` belongs, or "" if `path` is not such a name.
 std::string database_of_side_file(const std::string& path) {
   if (!path.ends_with("-wal") && !path.ends_with("-shm") && !path.ends_with("-journal")) return {};
@@ -73,14 +84,6 @@ DatabaseState state_of_log(const Store& store, const std::string& name) {
 bool is_rename_source(const Renames& renames, const std::string& name, const DatabaseState& state) {
   return std::ranges::any_of(
       renames, [&](const Rename& rename) { return state.pos.txid <= rename.last && rename.from == name; });
-}
-
-/// True if a recent database of this name has belonged to another user than `uid`.
-bool has_had_other_owner(const Manifest& manifest, const std::string& name, std::uint32_t uid) {
-  return std::ranges::any_of(manifest.former(), [&](const auto& former) {
-    const auto& [key, entry] = former;
-    return entry.type == EntryType::database && entry.uid != uid && former_path(key) == name;
-  });
 }
 
 /// True while this node catches up after failovers that have kept every write that succeeded.
@@ -551,7 +554,7 @@ std::string ManifestApplier::present_name(const std::string& name, DatabaseState
       if (txid < rename.last && state.identity != rename.first.identity) return {};  // a successor has moved
       present = &rename.to;
       state = rename.first;
-    } else if (txid < rename.first.pos.txid && rename.to == *present) {
+    } else if (!rename.is_included_in(state) && rename.to == *present) {
       return {};
     }
   }
@@ -613,24 +616,25 @@ Result<void> ManifestApplier::prepare_overwrite(const std::string& name, const D
       is_listed ? next_name == present_name(name) : next.identity == state_of_log(store_, name).identity;
   if (is_same_database) return {};
   return change_files(name, [&](const struct stat& st) {
-    const bool keeps_owner =
-        is_listed ? entry.uid == st.st_uid : !has_had_other_owner(store_.manifest(), name, st.st_uid);
-    return keeps_owner ? before_rename(entry, st) : private_entry();
+    if (!is_listed) return common_rights(store_.manifest().former_databases(name), st);
+    return entry.uid == st.st_uid ? before_rename(entry, st) : private_entry();
   });
 }
 
 // `directory` is about to grant more, and may be the only protection of databases that a rename has moved
 // away or replaced on the primary. Only their owners can read them until those renames arrive.
 Result<void> ManifestApplier::protect_renamed_databases(const std::string& directory) {
-  const auto protect = [&](const std::string& name, Txid last) -> Result<void> {
-    const bool is_below = directory.empty() || is_at_or_below(name, directory);
-    if (!is_below || txid_of(name) > last || !holds_database(name)) return {};
-    return change_files(name, [](const struct stat& st) { return owner_only(st); });
+  const auto is_below = [&](const std::string& name) {
+    return !name.empty() && (directory.empty() || is_at_or_below(name, directory));
   };
+  std::set<std::string> names;
   for (const Rename& rename : *renames_) {
-    TRY(protect(rename.from, rename.last.next()));
-    TRY(protect(rename.to, Txid(rename.first.pos.txid.value() - 1)));
+    if (is_below(rename.from) && txid_of(rename.from) <= rename.last.next()) names.insert(rename.from);
+    if (is_below(rename.to) && !rename.is_included_in(state_of_log(store_, rename.to)))
+      names.insert(rename.to);
   }
+  for (const std::string& name : names)
+    if (holds_database(name)) TRY(change_files(name, [](const struct stat& st) { return owner_only(st); }));
   return {};
 }
 

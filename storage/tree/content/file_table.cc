@@ -482,7 +482,7 @@ ContentPtr FileTable::add_reader(const FilePtr& file, std::uint64_t size) {
 Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_open) {
   std::shared_ptr<const UniqueFd> descriptor;  // if this is its last user, it closes without the mutex
   Revision former;
-  FileVersion version{.is_open = is_open, .author = node_id_};
+  FileVersion version{.is_open = is_open};
   ContentPtr content;
   ByteRanges written;
   bool has_name = false;
@@ -530,6 +530,7 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
         "{}: its earlier bytes have changed on this node's disk; the replicas save their copy in lost+found",
         file->names_.front());
   version.id = file->version_.id;
+  version.author = version.has_same_content(former.version) ? former.version.author : node_id_.load();
   set_version_locked(file, version, content);
   for (const std::string& name : file->names_) note_unsynced_locked(name);
   View taken = view_of(file);

@@ -102,6 +102,15 @@ ManifestEntries Manifest::former() const {
   return former_since(0);
 }
 
+std::vector<ManifestEntry> Manifest::former_databases(const std::string& name) const {
+  MutexLock lock(mutex_);
+  std::vector<ManifestEntry> entries;
+  for (const FormerEntry& former : former_)
+    if (former.entry.type == EntryType::database && former_path(former.path) == name)
+      entries.push_back(former.entry);
+  return entries;
+}
+
 ManifestEntries Manifest::former_since(Cursor cursor) const {
   ManifestEntries newest;
   for (auto it = former_.rbegin(); it != former_.rend() && it->added_at >= cursor; ++it)

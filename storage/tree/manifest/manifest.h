@@ -45,6 +45,8 @@ class Manifest {
   std::shared_ptr<const Renames> renames() const EXCLUDES(mutex_);
   /// The newest of the last few thousand ManifestUpdate::former entries, for each path.
   ManifestEntries former() const EXCLUDES(mutex_);
+  /// Those of all databases that have had `name`, also the older ones of each user.
+  std::vector<ManifestEntry> former_databases(const std::string& name) const EXCLUDES(mutex_);
   /// The changes of single entries that have the same effect as `moves`.
   ManifestEntries expand(const DirectoryMoves& moves) const EXCLUDES(mutex_);
   /// The entries that `update` would change after its moves, including its implied removals.

@@ -130,8 +130,8 @@ void encode_rename(const Rename& rename, Bytes& out) {
 
 bool is_valid_rename(const Rename& rename) {
   const DatabaseState& first = rename.first;
-  if (check_database_name(rename.from).has_error() || check_database_name(rename.to).has_error())
-    return false;
+  if (!rename.from.empty() && check_database_name(rename.from).has_error()) return false;
+  if (check_database_name(rename.to).has_error()) return false;
   if (rename.from == rename.to || rename.last == Txid(0) || rename.last.value() == UINT64_MAX) return false;
   return first.pos.txid != Txid(0) && first.pos.checksum != kEmptyChecksum && first.commit != 0 &&
          valid_page_size(first.page_size) && first.identity.value() <= kMaxDatabaseId;
@@ -273,6 +273,11 @@ bool is_path_in_mount(const std::string& path) {
 std::string manifest_parent(const std::string& path) {
   const std::size_t slash = path.rfind('/');
   return path.substr(0, slash == std::string::npos ? 0 : slash);
+}
+
+bool may_grant_more(const ManifestEntry& now, const ManifestEntry& before) {
+  if ((before.mode & 0555) == 0555) return false;  // it has hidden nothing
+  return now.uid != before.uid || now.gid != before.gid || (now.mode & ~before.mode) != 0;
 }
 
 std::vector<std::string> directories_above(std::string path) {

@@ -48,8 +48,8 @@ struct FileVersion {
   bool is_found = false;
   /// Set if the file has several groups. `digest` covers them, so they are not compared.
   std::shared_ptr<const GroupDigests> groups{};
-  /// The node that took the version from its inode. The bytes cannot show that, because two nodes can modify
-  /// one version in the same way, as two counters do. Zero if unknown, as in a backup.
+  /// The node whose clients have written this content. The bytes cannot show that, because two nodes can
+  /// modify one version in the same way, as two counters do. Zero if unknown, as in a backup.
   NodeId author{};
 
   bool has_same_content(const FileVersion& other) const {
@@ -117,7 +117,7 @@ using ManifestEntries = std::map<std::string, ManifestEntry>;
 /// I17: no node and no backup goes beyond `last` in `from` before it has reached `first` in `to`.
 struct Rename {
   std::uint64_t sequence = 0;  ///< of the manifest; the databases of one directory share it
-  std::string from{};
+  std::string from{};          ///< empty on a partial replica that does not get the source
   Txid last{};
   std::string to{};
   DatabaseState first{};
@@ -169,10 +169,8 @@ inline std::string former_path(const std::string& key) {
   return key.substr(key.find('/') + 1);
 }
 
-/// True if a user may have a right to a directory under `now` that `before` has denied.
-inline bool may_grant_more(const ManifestEntry& now, const ManifestEntry& before) {
-  return now.uid != before.uid || now.gid != before.gid || (now.mode & ~before.mode) != 0;
-}
+/// True if a directory with the rights `now` may let a user reach a file that `before` has hidden.
+bool may_grant_more(const ManifestEntry& now, const ManifestEntry& before);
 
 /// Appends the index and the digest of each group.
 void encode_group_digests(const GroupDigests& groups, Bytes& out);

@@ -311,6 +311,24 @@ TEST_F(ApplyTree, DatabaseThatARenameReplacesStaysPrivateWhenItsDirectoryIsOpene
   }
 }
 
+TEST_F(ApplyTree, ReplacedDatabaseStaysPrivateOnAPartialReplicaThatHasDiverged) {
+  create("d/a.db", 0644);
+  fs::permissions(primary.path("d"), fs::perms(0700));
+  make_directory("d");
+  Manifest& manifest = replica.store().manifest();
+  Rename rename{.last = Txid(1), .to = "d/a.db", .first = replica.store().find("d/a.db")->state()};
+  rename.first.epoch = Epoch(2);  // its TXID is not ahead
+  ManifestUpdate update{
+      .version = manifest.version(), .entries = {{"d", manifest.find("d")}}, .renames = {rename}};
+  update.entries["d"].mode = 0755;
+  const Bytes encoded = encode_manifest_update(update);
+  ByteView input = encoded;
+  const auto decoded = decode_manifest_update(input);
+  ASSERT_TRUE(
+      replica.replica().apply_manifest(decoded.value(), replica.store().epochs().promised()).has_value());
+  EXPECT_EQ(fs::status(replica.path("d/a.db")).permissions(), fs::perms(0600));
+}
+
 TEST_F(ApplyTree, SnapshotOfADeletedSuccessorDoesNotBelongToTheFormerOwner) {
   const auto give_to = [this](uid_t user) {
     std::ofstream(primary.path("a.db"), std::ios::app).close();
@@ -440,6 +458,19 @@ TEST_F(ApplyTree, ReplicasChangeIsRefusedIfThePrimaryHasJustMadeTheSameOne) {
                                                  table.find("base").version.base_tag());
   ASSERT_TRUE(replaced.has_error());
   EXPECT_EQ(replaced.error().code, Errc::position);
+}
+
+TEST_F(ApplyTree, VersionKeepsItsAuthorUntilItsContentChanges) {
+  FileTable& table = primary.store().files();
+  std::ofstream(primary.path("log")) << "a";
+  recorder.record_subtree("");
+  recorder.publish_all(PlainDirAccess(primary.store().fs_dir()));
+  FileTable::View log = table.find("log");
+  log.version.author = replica.store().node_id();
+  table.set_version(log.file, log.version);
+  EXPECT_EQ(table.take_version(log.file, false).value().version.author, replica.store().node_id());
+  std::ofstream(primary.path("log"), std::ios::app) << "b";
+  EXPECT_EQ(table.take_version(log.file, false).value().version.author, primary.store().node_id());
 }
 
 TEST_F(ApplyTree, ReplicasChangeIsRefusedIfItsBaseIsAnEqualVersionOfAnotherNode) {

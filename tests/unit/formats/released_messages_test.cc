@@ -203,6 +203,11 @@ TEST(ReleasedMessages, ManifestAndItsSummary) {
       storage::encode_manifest_update, [](ByteView bytes) { return storage::decode_manifest_update(bytes); });
   expect_frozen("payload.manifest", update, storage::encode_manifest_update,
                 [](ByteView bytes) { return storage::decode_manifest_update(bytes); });
+  storage::ManifestUpdate extended = update;
+  extended.entries["a.db"].listed_at = {Epoch(18), Txid(19)};
+  extended.entries["file"].file.author = NodeId(20);
+  expect_frozen("payload.manifest.position_and_author", extended, storage::encode_manifest_update,
+                [](ByteView bytes) { return storage::decode_manifest_update(bytes); });
 
   for (int i = 0; i < 1000; ++i) update.entries[std::to_string(i)] = {directory, 2, 3, 0755};
   storage::Manifest manifest;

@@ -139,7 +139,10 @@ TEST(ManifestFilter, SendsOnlyThePathsOfTheSubscription) {
 
   update.entries = {{"main.db", {}}, {"tenants/eu/a.db", {}}};
   update.former = {{"7/main.db", {EntryType::database}}, {"7/tenants/eu/a.db", {EntryType::database}}};
+  update.renames = {{.from = "main.db", .to = "tenants/eu/b.db"}, {.from = "tenants/eu/a.db", .to = "c.db"}};
   ASSERT_TRUE(filter.apply(databases, update));
+  ASSERT_EQ(update.renames.size(), 1u);
+  EXPECT_EQ(update.renames.front().from, "");
   EXPECT_THAT(update.former, ElementsAre(Key("7/tenants/eu/a.db")));
   EXPECT_THAT(update.entries, ElementsAre(Key("tenants/eu/a.db")));
 }
