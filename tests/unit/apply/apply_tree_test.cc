@@ -299,8 +299,8 @@ TEST_F(ApplyTree, DatabaseThatARenameReplacesStaysPrivateWhenItsDirectoryIsOpene
   for (const std::string directory : {"d", ""}) {
     const std::string name = fs::path(directory) / "a.db";
     create(name, 0644);
-    fs::permissions(primary.path(directory), fs::perms(0700));
     create(name + ".new", 0644);
+    fs::permissions(primary.path(directory), fs::perms(0700));
     move_database(name + ".new", name);
     send_manifest();
     EXPECT_EQ(fs::status(replica.path(name)).permissions(), fs::perms(0644)) << "its readers continue";
