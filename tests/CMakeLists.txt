@@ -2,6 +2,7 @@ include(Testing)
 
 # Test code is not optimised, which saves two fifths of its build time. The load generators override this.
 add_compile_options(-O0)
+add_library(sluice_test_byte_copies OBJECT byte_copies.cc)
 
 if(SLUICE_FUZZ)
   set(groups fuzz)

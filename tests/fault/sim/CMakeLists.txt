@@ -3,7 +3,7 @@
 add_executable(sim application.cc broken_lease.cc cluster.cc computer.cc file_model.cc file_workload.cc
   interpose.cc kernel.cc kernel_mount.cc lease_store.cc ledger.cc limits.cc log.cc main.cc mount.cc network.cc planted_faults.cc scheduler.cc
   served_locks.cc)
-target_link_libraries(sim PRIVATE simulated_disk sluice_server sluice_test_support apply_test_support Boost::json PkgConfig::SQLITE3 Threads::Threads)
+target_link_libraries(sim PRIVATE simulated_disk sluice_server sluice_test_support sluice_test_byte_copies apply_test_support Boost::json PkgConfig::SQLITE3 Threads::Threads)
 target_include_directories(sim PRIVATE "${CMAKE_SOURCE_DIR}")
 target_compile_options(sim PRIVATE $<$<NOT:$<CONFIG:Debug>>:-O2>)
 # Export the interposed libc functions, so that shared libraries call them.
