@@ -22,8 +22,9 @@ class Proxy:
         self.request_delay_s = 0  # applies to each HTTP request
         self.refused_methods = ()  # HTTP requests with these get 403
         self.ignore_next = None  # the next request that matches this pattern is neither forwarded nor answered
+        self.ignore_all = None  # the same for every such request, so that no retry gets through
         self.overloaded = False  # answers every request with 503
-        self.turned_away = 0  # by these two
+        self.turned_away = 0  # by these three
         self.target_port = target_port
         self.random = random.Random(seed)
         self.lock = threading.Lock()
@@ -160,7 +161,7 @@ class Proxy:
                 client.sendall(b"HTTP/1.1 503 Slow Down\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
             elif self.ignore_next and re.match(self.ignore_next, data):
                 self.ignore_next = None
-            else:
+            elif not (self.ignore_all and re.match(self.ignore_all, data)):
                 return False
             self.turned_away += 1
             return True

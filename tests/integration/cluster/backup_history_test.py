@@ -134,7 +134,7 @@ class LargeUpload(HistoryCase, S3Case):
         node = self.node("primary", extra=["--backup", self.url(), *FAST])
         complete = self.save(node, "one")
         self.sync(node)
-        proxy.ignore_next = rb"(POST|PUT) \S*/app.db/"  # so the database's upload hangs
+        proxy.ignore_all = rb"(POST|PUT) \S*/app.db/"  # so the database's upload hangs
         execute(node.path("app.db"), "CREATE TABLE large AS SELECT randomblob(20000000)")
         wait_until(lambda: proxy.turned_away, 60, node.log_tail)
         Path(node.path("notes.txt")).write_text("two", encoding="ascii")

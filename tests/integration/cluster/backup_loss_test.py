@@ -80,11 +80,14 @@ class Restore(LossCase):
     def test_repair_does_not_hide_the_lost_times(self):
         node = self.backed_up()
         for version in (b"1", b"2", b"3"):
+            earlier_points = self.objects(".sluice-files/points/*/*")
             write(node.path("f"), version)
             moment = self.write_history(node, 1)[0][0]
+        # The very last point may have only modification times.
+        lost = [self.objects("app.db/ltx/0/*")[-1], *self.objects(".sluice-files/points/*/*")[len(earlier_points):]]
         with as_root():
-            for pattern in ("app.db/ltx/0/*", ".sluice-files/points/*/*"):
-                os.remove(self.objects(pattern)[-1])
+            for path in lost:
+                os.remove(path)
         write(node.path("f"), b"4")
         content = self.write_history(node, 1)[0][1]
         for name, cause in (("app.db", "is missing"), ("f", "has lost")):
