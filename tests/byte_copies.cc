@@ -8,6 +8,7 @@
 
 using MovedBytes = std::move_iterator<std::byte*>;
 
+// NOLINTBEGIN(bugprone-std-namespace-modification): they have the same effect as the templates
 template <>
 std::byte* std::uninitialized_copy(MovedBytes first, MovedBytes last, std::byte* result) {
   if (first != last) std::memcpy(result, first.base(), static_cast<std::size_t>(last - first));
@@ -19,3 +20,4 @@ std::byte* std::uninitialized_fill_n(std::byte* first, std::size_t count, const 
   if (count != 0) std::memset(first, static_cast<int>(value), count);
   return first + count;
 }
+// NOLINTEND(bugprone-std-namespace-modification)
