@@ -6,6 +6,8 @@
 #include <array>
 #include <cstdlib>
 #include <cstring>
+#include <functional>
+#include <utility>
 
 #include "base/check.h"
 
@@ -35,13 +37,23 @@ bool may_follow(const char* order, const char* held, const char* wanted) {
   return std::strcmp(held, "unnamed") == 0 || std::strcmp(wanted, "unnamed") == 0;
 }
 
+/// Remembers recent pairs, because searching the list would slow every test down.
+bool is_allowed(const char* order, const char* held, const char* wanted) {
+  thread_local std::array<std::pair<const char*, const char*>, 251> allowed;
+  const std::size_t hash = std::hash<const char*>()(held) * 31 + std::hash<const char*>()(wanted);
+  auto& known = allowed[hash % allowed.size()];
+  if (known != std::pair(held, wanted) && !may_follow(order, held, wanted)) return false;
+  known = {held, wanted};
+  return true;
+}
+
 }  // namespace
 
 const char* const LockRank::order_ = std::getenv("SLUICE_LOCK_ORDER");
 
 void LockRank::add_to_thread(bool may_wait) const {
   for (const HeldMutexes& held : held_mutexes) {
-    if (!may_wait || held.count == 0 || may_follow(order_, held.name, name_)) continue;
+    if (!may_wait || held.count == 0 || is_allowed(order_, held.name, name_)) continue;
     const std::string rule =
         fmt::format("docs/internals/locks.md lets a holder of {} lock {}", held.name, name_);
     check_failed(rule.c_str(), __FILE__, __LINE__);
