@@ -206,7 +206,18 @@ Result<void> TreeMaintainer::repack(Tree& tree, std::uint64_t first_use, double 
 Result<bool> TreeMaintainer::expire() {
   const Needs needs = find_needs_();
   if (needs.retention_ms == 0) return false;
-  TRY_ASSIGN(PointObjects listed, list_all_points(remote_));
+  TRY_ASSIGN(const PointObjects listed, list_all_points(remote_));
+  Result<bool> has_more = expire_listed(listed, needs);
+  if (has_more.has_value() || has_more.error().code != Errc::corrupt) return has_more;
+  // An object may be missing only because another node has merged it. The next call then sees its successor.
+  TRY_ASSIGN(const PointObjects present, list_all_points(remote_));
+  const auto is_present = [&present](const PointObject& object) {
+    return std::ranges::contains(present, object);
+  };
+  return std::ranges::all_of(listed, is_present) ? has_more : true;
+}
+
+Result<bool> TreeMaintainer::expire_listed(PointObjects listed, const Needs& needs) {
   TRY_ASSIGN(const bool is_own_backup, is_own(listed));
   if (!is_own_backup) return false;
   TRY_ASSIGN(const auto oldest, find_oldest_needed(listed, needs));

@@ -45,6 +45,7 @@ class TreeMaintainer {
   Result<void> repack(Tree& tree, std::uint64_t first_use, double least_use,
                       const std::map<PackId, std::uint64_t>& fixed = {});
   Result<Points> read_all(std::span<const PointObject> run);
+  Result<bool> expire_listed(PointObjects listed, const Needs& needs);
   Result<std::optional<PointObject>> find_oldest_needed(const PointObjects& listed, const Needs& needs);
   Result<void> remove_before(const PointObject& oldest, const Needs& needs, PointObjects& listed);
   Result<bool> keep(const std::set<std::uint64_t>& versions, const Needs& needs, const Tree& latest,

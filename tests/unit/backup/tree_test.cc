@@ -235,6 +235,28 @@ TEST_F(BackupOfFiles, ReaderFollowsAMergeThatRemovesItsObjects) {
   }
 }
 
+TEST_F(BackupOfFiles, ExpiryTakesNoMergeOfAnotherNodeForDamage) {
+  write_log(15);
+  for (int request = 1; request < 6; ++request) {
+    for (int line = 0; line < 20; ++line) {
+      append("log", noise(100));
+      ASSERT_TRUE(term_->upload().has_value());
+    }
+    store_.before_request = [&, left = request]() mutable {
+      if (--left == 0) {
+        EXPECT_TRUE(term_->compact().has_value());
+      }
+      return Fault::none;
+    };
+    const Result<bool> expired = term_->maintainer.expire();
+    EXPECT_TRUE(expired.has_value()) << expired.error().message;
+    store_.before_request = nullptr;
+  }
+  ASSERT_TRUE(term_->compact().has_value());
+  store_.content(list_all_points(store_).value().back().key())[0] ^= std::byte{1};
+  EXPECT_TRUE(term_->maintainer.expire().has_error()) << "real damage is still reported";
+}
+
 TEST_F(BackupOfFiles, MergeMayBeRepeatedAfterItsInputsCouldNotBeRemoved) {
   write_log(110);
   std::map<std::string, Bytes> inputs;
