@@ -170,15 +170,16 @@ def run_parts(parts, regex):
     """Returns whether all have passed. A failure does not keep the later parts from running, unless they need that part's build."""
     outcomes = {part: Outcome() for part in parts}
     early_builds = {}
+    # Even a build on idle cores slows the gate down, which has the tightest budget.
+    last_alone = next((part for part in reversed(parts) if part.name in ("build", "gate")), None)
     with contextlib.ExitStack() as at_end:
         at_end.callback(print_summary, outcomes)
         for part, outcome in outcomes.items():
             run_part(part, regex, outcome, VERDICT_MINUTES - sum(one.seconds for one in outcomes.values()) / 60, early_builds.get(part))
-            if part.name != "build":
-                continue
-            if outcome.state != "passed":
+            if part.name == "build" and outcome.state != "passed":
                 break
-            early_builds = {later: at_end.enter_context(background.when_idle(later.commands)) for later in parts if later.builds_early}
+            if part == last_alone:
+                early_builds = {later: at_end.enter_context(background.when_idle(later.commands)) for later in parts if later.builds_early}
     if regex and not any(outcome.passed or outcome.failed for outcome in outcomes.values()):
         print(f"run: no test of these parts matches '{regex}'")
         return False

@@ -26,7 +26,7 @@ class Part:
     minutes: float | None = None
     # The commands that download. Their time does not count, because it depends on the network.
     downloads: tuple = ()
-    # Its commands begin after the part `build`, on idle cores. They must be safe to repeat.
+    # Its commands begin after the parts `build` and `gate`, on idle cores. They must be safe to repeat.
     builds_early: bool = False
 
 
