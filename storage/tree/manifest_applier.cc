@@ -40,15 +40,11 @@ ManifestEntry before_rename(ManifestEntry entry, const struct stat& st) {
   return entry;
 }
 
-/// For a file with the attributes `st` that gets the content of any one of `databases`.
-ManifestEntry common_rights(const std::vector<ManifestEntry>& databases, const struct stat& st) {
-  if (databases.empty()) return owner_only(st);
-  ManifestEntry common{EntryType::database, st.st_uid, st.st_gid, st.st_mode & 0777, {}};
-  for (const ManifestEntry& database : databases) {
-    if (database.uid != st.st_uid) return private_entry();
-    common.mode &= database.gid == st.st_gid ? database.mode : 0700;
-  }
-  return common;
+/// True if a copy of the rename's target in this state may be the database that the rename replaces. After a
+/// failover, a copy from an earlier epoch can also be the renamed database itself.
+bool may_be_replaced(const Rename& rename, const DatabaseState& copy) {
+  if (copy.identity == rename.first.identity) return copy.pos.txid < rename.first.pos.txid;
+  return !rename.is_included_in(copy);
 }
 
 /// The database to which a side file named `path` belongs, or "" if `path` is not such a name.
@@ -554,7 +550,7 @@ std::string ManifestApplier::present_name(const std::string& name, DatabaseState
       if (txid < rename.last && state.identity != rename.first.identity) return {};  // a successor has moved
       present = &rename.to;
       state = rename.first;
-    } else if (!rename.is_included_in(state) && rename.to == *present) {
+    } else if (may_be_replaced(rename, state) && rename.to == *present) {
       return {};
     }
   }
@@ -616,8 +612,12 @@ Result<void> ManifestApplier::prepare_overwrite(const std::string& name, const D
       is_listed ? next_name == present_name(name) : next.identity == state_of_log(store_, name).identity;
   if (is_same_database) return {};
   return change_files(name, [&](const struct stat& st) {
-    if (!is_listed) return common_rights(store_.manifest().former_databases(name), st);
-    return entry.uid == st.st_uid ? before_rename(entry, st) : private_entry();
+    // An update has only each user's latest former entry, so the mode of an unlisted database is unknown.
+    const auto has_owner = [&st](const ManifestEntry& one) { return one.uid == st.st_uid; };
+    const bool keeps_owner = is_listed
+                                 ? has_owner(entry)
+                                 : std::ranges::all_of(store_.manifest().former_databases(name), has_owner);
+    return keeps_owner ? before_rename(entry, st) : private_entry();
   });
 }
 
@@ -630,7 +630,7 @@ Result<void> ManifestApplier::protect_renamed_databases(const std::string& direc
   std::set<std::string> names;
   for (const Rename& rename : *renames_) {
     if (is_below(rename.from) && txid_of(rename.from) <= rename.last.next()) names.insert(rename.from);
-    if (is_below(rename.to) && !rename.is_included_in(state_of_log(store_, rename.to)))
+    if (is_below(rename.to) && may_be_replaced(rename, state_of_log(store_, rename.to)))
       names.insert(rename.to);
   }
   for (const std::string& name : names)

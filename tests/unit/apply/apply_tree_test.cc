@@ -318,6 +318,7 @@ TEST_F(ApplyTree, ReplacedDatabaseStaysPrivateOnAPartialReplicaThatHasDiverged) 
   Manifest& manifest = replica.store().manifest();
   Rename rename{.last = Txid(1), .to = "d/a.db", .first = replica.store().find("d/a.db")->state()};
   rename.first.epoch = Epoch(2);  // its TXID is not ahead
+  rename.first.identity = DatabaseId(rename.first.identity.value() ^ 1);
   ManifestUpdate update{
       .version = manifest.version(), .entries = {{"d", manifest.find("d")}}, .renames = {rename}};
   update.entries["d"].mode = 0755;
@@ -327,6 +328,19 @@ TEST_F(ApplyTree, ReplacedDatabaseStaysPrivateOnAPartialReplicaThatHasDiverged) 
   ASSERT_TRUE(
       replica.replica().apply_manifest(decoded.value(), replica.store().epochs().promised()).has_value());
   EXPECT_EQ(fs::status(replica.path("d/a.db")).permissions(), fs::perms(0600));
+}
+
+TEST_F(ApplyTree, ModeReachesADatabaseWhoseRenameANewPrimaryHasRepeated) {
+  create("a.db", 0644);
+  Manifest& manifest = replica.store().manifest();
+  Rename rename{
+      .from = "b.db", .last = Txid(1), .to = "a.db", .first = replica.store().find("a.db")->state()};
+  rename.first.epoch = Epoch(2);
+  ManifestUpdate update{
+      .version = manifest.version(), .entries = {{"a.db", manifest.find("a.db")}}, .renames = {rename}};
+  update.entries["a.db"].mode = 0600;
+  ASSERT_TRUE(replica.replica().apply_manifest(update, replica.store().epochs().promised()).has_value());
+  EXPECT_EQ(fs::status(replica.path("a.db")).permissions(), fs::perms(0600));
 }
 
 TEST_F(ApplyTree, SnapshotOfADeletedSuccessorDoesNotBelongToTheFormerOwner) {
@@ -344,9 +358,11 @@ TEST_F(ApplyTree, SnapshotOfADeletedSuccessorDoesNotBelongToTheFormerOwner) {
   give_to(4001);
   send_manifest();
   remove_directory("a.db");
+  fs::permissions(replica.path("a.db"), fs::perms(0644));  // as a rename over it leaves it
   DatabaseState successor = replica.store().find("a.db")->state();
   successor.identity = DatabaseId(successor.identity.value() ^ 1);
   EXPECT_EQ(owner_for(successor), 4001u) << "no other user has had the name";
+  EXPECT_EQ(fs::status(replica.path("a.db")).permissions(), fs::perms(0600));
   give_to(4002);
   remove_directory("a.db");
   EXPECT_EQ(owner_for(replica.store().find("a.db")->state()), 4001u);
