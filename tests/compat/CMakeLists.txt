@@ -24,8 +24,9 @@ foreach(engine Chroma ChromaIngest ChromaServer LevelDb)
   sluice_command_test(compat.open_files.${engine} FULL CPU_BOUND TIMEOUT 900 ENV ${env}
     COMMAND ${SLUICE_PYTHON} -m unittest open_files_test.${engine})
 endforeach()
+# These run alone. An upgrade may cut a request after five seconds, and beside another test Gitea's writes take that long.
 foreach(application NodeRed Gitea PocketBase)
-  sluice_command_test(compat.on_primary.${application} FULL CPU_BOUND TIMEOUT 900 ENV ${env}
+  sluice_command_test(compat.on_primary.${application} FULL SERIAL TIMEOUT 900 ENV ${env}
     COMMAND ${SLUICE_PYTHON} -m unittest on_primary_test.${application})
 endforeach()
 file(GLOB unmodified_tests CONFIGURE_DEPENDS RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" unmodified_*_test.py)
