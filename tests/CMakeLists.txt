@@ -2,6 +2,10 @@ include(Testing)
 
 # Test code is not optimised, which saves two fifths of its build time. The load generators override this.
 add_compile_options(-O0)
+if(SLUICE_SANITIZE STREQUAL "address")
+  # Without inlining, every small function of the standard library would allocate its frame. The product keeps this check.
+  add_compile_options($<$<CXX_COMPILER_ID:GNU>:--param=asan-use-after-return=0>)
+endif()
 add_library(sluice_test_byte_copies OBJECT byte_copies.cc)
 
 if(SLUICE_FUZZ)

@@ -35,6 +35,10 @@ foreach(case Protect Unprotect Undo UndoAnUpdate RestoreInPlace AddPoint Reboot 
   sluice_command_test(deploy.adversities.${case} FULL TIMEOUT 2400 ENV ${env} COMMAND ${run} -m unittest adversities_test.${case})
   set_tests_properties(deploy.adversities.${case} PROPERTIES FIXTURES_REQUIRED images)
 endforeach()
+# The verdict's rows of that table.
+sluice_command_test(deploy.adversities.Reboot.short FULL ENV ${env} "SLUICE_TEST_ADVERSITY=is down from request 0 |power failure"
+                    TIMEOUT 900 COMMAND ${run} -m unittest adversities_test.Reboot)
+set_tests_properties(deploy.adversities.Reboot.short PROPERTIES FIXTURES_REQUIRED images)
 foreach(case OneMachine Moves SlowLink ShortRuns PodmanMoves Swarm)
   sluice_command_test(deploy.volumes.${case} FULL CPU_BOUND TIMEOUT 1800 ENV ${env} COMMAND ${run} -m unittest volumes_test.${case})
   set_tests_properties(deploy.volumes.${case} PROPERTIES FIXTURES_REQUIRED images)

@@ -44,6 +44,8 @@ foreach(sync quorum async)
     sluice_command_test(sim.seeded_files_${mode} FULL CPU_BOUND COMMAND ${SLUICE_WITH_SEED} ${files} --count 100)
   endforeach()
 endforeach()
+# For tests/fixed_seeds, if the very seed that failed is known.
+sluice_command_test(sim.seeded_files_once FULL CPU_BOUND COMMAND ${SLUICE_WITH_SEED} ${sim} --files --sync quorum --count 1)
 sluice_command_test(sim.replays_files FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/replay_test" ${sim} quorum --files --forward)
 
