@@ -212,12 +212,15 @@ void Manifest::move_entries(const DirectoryMove& move) {
   size_bytes_ = size_bytes_ + moved.size() * move.to.size() - moved.size() * move.from.size();
 }
 
-// I13: a directory's newer entry hides the one that may have been an earlier database's only protection.
+// I13: a newer entry hides the one of its key, which may have been an earlier database's only protection.
 void Manifest::add_former(ManifestEntries added) {
-  for (const auto& [key, entry] : added) {
-    if (entry.type != EntryType::directory) continue;
+  for (auto& [key, entry] : added) {
     const auto known = std::ranges::find(former_.rbegin(), former_.rend(), key, &FormerEntry::path);
-    if (known == former_.rend() || known->entry.type != EntryType::directory) continue;
+    if (known == former_.rend() || known->entry.type != entry.type) continue;
+    if (entry.type == EntryType::database) {
+      entry.mode &= entry.gid == known->entry.gid ? known->entry.mode : known->entry.mode & 0700;
+      continue;
+    }
     const bool is_wider = may_grant_more(entry, known->entry);
     former_.erase(std::next(known).base());  // each deletion repeats it, which must not crowd out databases
     if (!is_wider) continue;

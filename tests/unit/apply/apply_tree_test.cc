@@ -275,6 +275,18 @@ TEST_F(ApplyTree, PromotionGivesADatabaseToNoLaterUserOfItsName) {
   EXPECT_EQ(std::pair(published("a.db").uid, published("a.db").mode), std::pair(::geteuid(), 0600u));
 }
 
+TEST_F(ApplyTree, PromotionGivesADatabaseNoRightsOfALaterOneOfItsName) {
+  create("a.db", 0640);
+  remove_directory("a.db");
+  std::ofstream(primary.path("a.db")).close();
+  fs::permissions(primary.path("a.db"), fs::perms(0666));
+  recorder.record_subtree("");
+  send_manifest();
+  remove_directory("a.db");
+  promote();
+  EXPECT_EQ(published("a.db").mode, 0640u);
+}
+
 TEST_F(ApplyTree, PromotionKeepsADeletedDatabasePrivateInADirectoryThatWasOpenedSince) {
   const auto set_mode = [this](const std::string& directory, unsigned mode) {
     fs::permissions(primary.path(directory), fs::perms(mode));
