@@ -76,7 +76,7 @@ Result<storage::ManifestEntries> entries_for(const storage::Manifest& manifest, 
     return entries;
   }
   if (own != EntryType::absent && own != EntryType::database) return in_use(state.name);
-  entries[state.name] = {EntryType::database, attributes.uid, attributes.gid, attributes.mode};
+  entries[state.name] = database_entry(attributes);
   entries[state.name].listed_at = listed_at;
   for (std::string path = storage::manifest_parent(state.name); !path.empty();
        path = storage::manifest_parent(path)) {
@@ -565,9 +565,12 @@ Result<bool> install(storage::Store& local, storage::Replica& replica, const New
   const bool is_other_database =
       before == nullptr || before->deleted() || before->identity() != origin.attributes.identity;
   if (is_deletion || state.sets_attributes || is_other_database) {
-    // I13: this node and others may have an earlier database of the name.
-    const auto listed_at = is_other_database ? storage::ListedAt{origin.epoch, origin.log_txid}
-                                             : local.manifest().find(state.name).listed_at;
+    // I13: this node and others may have an earlier database of the name, or content that fewer could read.
+    const storage::ManifestEntry listed = local.manifest().find(state.name);
+    const auto listed_at =
+        is_other_database || storage::may_grant_more(database_entry(origin.attributes), listed)
+            ? storage::ListedAt{origin.epoch, origin.log_txid}
+            : listed.listed_at;
     TRY_ASSIGN(storage::ManifestEntries entries, entries_for(local.manifest(), state, listed_at));
     TRY(replica.apply_manifest({local.manifest().version(), false, std::move(entries)}, promised));
     TRY(local.manifest_file().sync());

@@ -346,8 +346,9 @@ bool Follower::goes_back(const std::string& name, const DatabasePoint& point) co
   return is_older && !is_other_database && !has_same_content;
 }
 
-// I13: another user's database may have taken the name, and its entry must not describe this node's copy. The
-// successor's TXIDs can be lower, so the entry loses this position once the successor is installed.
+// I13: another user's database may have taken the name, or the database may have more readers now. Then its
+// entry must not describe this node's copy. The point's TXID can be lower, so the entry loses this position
+// once the point is installed.
 storage::ListedAt Follower::listed_at(const std::string& name, const Changes& changes) const {
   const auto own = local_.find(name);
   if (own == nullptr || own->deleted()) return {};
@@ -358,8 +359,12 @@ storage::ListedAt Follower::listed_at(const std::string& name, const Changes& ch
     return failures_.contains(name) ? entry.listed_at : storage::ListedAt();
   }
   const DatabasePoint& point = change->second.head.point;
-  if (!point.origin || point.origin->attributes.identity == own->identity()) return {};
-  if (has_rights(entry, point.origin->attributes)) return entry.listed_at;
+  if (!point.origin) return {};
+  const Attributes& next = point.origin->attributes;
+  const bool is_same_database = next.identity == own->identity();
+  if (is_same_database && point.origin->checksum == own->pos().checksum) return {};
+  if (is_same_database ? !storage::may_grant_more(database_entry(next), entry) : has_rights(entry, next))
+    return entry.listed_at;
   return {Epoch(0), std::max(point.txid, own->pos().txid.next())};
 }
 

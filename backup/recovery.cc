@@ -110,9 +110,7 @@ Result<void> place_restored(const storage::Placement& placement, const std::stri
   TRY_ASSIGN(const auto file, fs.open(staged, {}));
   TRY(file->read_at(0, header));
   storage::ManifestEntry entry = placement.store.manifest().find(name);
-  if (const auto& origin = point.origin)
-    entry = {storage::EntryType::database, origin->attributes.uid, origin->attributes.gid,
-             origin->attributes.mode};
+  if (point.origin) entry = database_entry(point.origin->attributes);
   TRY(storage::set_owner_and_mode(fs.locate(staged), entry));
   if (!sqlite::looks_like_database(header)) {
     // Capture learns an encrypted database's page size from a WAL that is longer than its header. SQLite

@@ -6,6 +6,7 @@
 
 #include "storage/lineage.h"
 #include "storage/ltx/format.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::backup {
 
@@ -17,6 +18,10 @@ struct Attributes {
   DatabaseId identity{};
   bool operator==(const Attributes&) const = default;
 };
+
+inline storage::ManifestEntry database_entry(const Attributes& attributes) {
+  return {storage::EntryType::database, attributes.uid, attributes.gid, attributes.mode};
+}
 
 enum class PointKind : std::uint8_t {
   change,

@@ -107,7 +107,7 @@ void add_databases(storage::ManifestEntries& entries,
   for (const auto& [name, recorded] : databases) {
     const Attributes attributes = recorded.value_or(Attributes{root.st_uid, root.st_gid, 0644});
     entries.erase(entries.lower_bound(name + "/"), entries.lower_bound(name + "0"));  // '0' follows '/'
-    entries[name] = {EntryType::database, attributes.uid, attributes.gid, attributes.mode};
+    entries[name] = database_entry(attributes);
   }
   for (const auto& [name, recorded] : databases) {
     const storage::ManifestEntry database = entries[name];

@@ -317,7 +317,7 @@ class RestoreRun final : Downloads {
   void add_database(const std::string& name, const backup::Archive& archive, const backup::Target& target,
                     const backup::DatabasePoint& point, WantedState& wanted) {
     const backup::Attributes attributes = point.origin ? point.origin->attributes : backup::Attributes();
-    wanted.entries[name] = {storage::EntryType::database, attributes.uid, attributes.gid, attributes.mode};
+    wanted.entries[name] = backup::database_entry(attributes);
     wanted.databases[name] = {point.origin ? Pos{point.origin->log_txid, point.origin->checksum} : Pos(),
                               point.size_bytes()};
     selected_.emplace(name, Selected{archive, target, point});

@@ -38,7 +38,7 @@ Result<DatabaseCopy> copy_past(storage::Store& store, const NodeBackup& backup, 
     return make_error(Errc::not_found, fmt::format("{} was deleted at {}; choose an earlier time", source,
                                                    format_utc(point->timestamp_ms)));
   const backup::Attributes then = point->origin ? point->origin->attributes : backup::Attributes{0, 0, 0600};
-  permissions = {storage::EntryType::database, then.uid, then.gid, then.mode};
+  permissions = backup::database_entry(then);
   return DatabaseCopy{std::move(temporary),
                       {{}, {}, point->page_size, point->pages, point->timestamp_ms, {}}};
 }

@@ -204,6 +204,9 @@ void ManifestApplier::restore_former_attributes() {
   std::map<std::string, std::vector<ManifestEntry>> by_name;
   for (const auto& [key, entry] : former)
     if (entry.type == EntryType::database) by_name[former_path(key)].push_back(entry);
+  for (const auto& database : store_.list())  // a node that has joined since a chmod knows no former entry
+    if (manifest.find(database->name()).listed_at.is_after(database->state()))
+      by_name.try_emplace(database->name());
   for (auto& [name, entries] : by_name) {
     struct stat st{};
     if (!store_.is_logged(name) || confined::stat_regular(store_.locate(name), st) != 0) continue;
@@ -211,9 +214,9 @@ void ManifestApplier::restore_former_attributes() {
     // A file with private_entry() does not show which of several users it belongs to.
     if (st.st_uid != ::geteuid())
       std::erase_if(entries, [&st](const ManifestEntry& one) { return one.uid != st.st_uid; });
-    const Result<void> restored = entries.size() == 1
-                                      ? restore_attributes(name, entries.front(), former)
-                                      : make_error(Errc::exists, "the name has had another owner");
+    const Result<void> restored =
+        entries.size() == 1 ? restore_attributes(name, entries.front(), former)
+                            : make_error(Errc::exists, "this node does not know which ones its content had");
     if (restored.has_error())
       LOG_WARN("{}: cannot restore its owner and mode ({}); check them", name, restored.error().message);
   }

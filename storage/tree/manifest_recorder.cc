@@ -77,6 +77,29 @@ ListedAt listed_at_of(const Store& store, const std::string& name) {
   return may_have_predecessor ? ListedAt{state.epoch, state.pos.txid} : ListedAt();
 }
 
+/// I13: rows that were deleted before a chmod or chown must stay hidden from its new readers. Each database
+/// that `changes` opens to more users is therefore listed again, at its present position.
+void relist_opened_databases(const Store& store, ManifestEntries& changes) {
+  const Manifest& manifest = store.manifest();
+  ManifestEntries opened;
+  for (const auto& [path, entry] : changes) {
+    if (entry.type != EntryType::database && entry.type != EntryType::directory) continue;
+    const ManifestEntry listed = manifest.find(path);
+    if (listed.type == entry.type && may_grant_more(entry, listed)) opened.merge(manifest.subtree(path));
+  }
+  for (const auto& [name, listed] : opened) {
+    const auto database = listed.type == EntryType::database ? store.find(name) : nullptr;
+    if (database == nullptr) continue;
+    // A failover may discard a commit that has not returned yet, and must not undo the chmod with it.
+    const bool is_tentative = database->is_tentative();
+    const DatabaseState state = database->state();
+    const Txid txid(state.pos.txid.value() - (is_tentative ? 1 : 0));
+    if (txid <= listed.listed_at.txid) continue;
+    ManifestEntry& entry = changes.try_emplace(name, listed).first->second;
+    if (entry.type == EntryType::database) entry.listed_at = {state.epoch, txid};
+  }
+}
+
 /// Any regular file counts as a database.
 Result<ManifestEntry> describe_file(const Store& store, const std::string& path) {
   const confined::Path file = store.locate(path);
@@ -146,6 +169,7 @@ void ManifestRecorder::record_renames(Renames renames) const {
     number_files(update.entries, update.version.sequence);
     update.entries = manifest.difference(update);
     drop_excess_entries(store_, update.entries);
+    relist_opened_databases(store_, update.entries);
 
     const std::int64_t oldest_ms = store_.clock().wall_ms() - store_.options().retention.max_age_ms;
     if (auto kept = trim(*manifest.renames(), oldest_ms)) {
@@ -403,6 +427,7 @@ void ManifestRecorder::record_locked(const std::vector<std::string>& paths, Dept
   number_files(update.entries, before.sequence + 1);
   update.entries = manifest.difference(update);
   drop_excess_entries(store_, update.entries);
+  relist_opened_databases(store_, update.entries);
   for (const auto& [path, entry] : update.entries) {
     if (entry.type == EntryType::database) continue;
     keep_former_entries(manifest, path, update);

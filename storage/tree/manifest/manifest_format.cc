@@ -276,8 +276,9 @@ std::string manifest_parent(const std::string& path) {
 }
 
 bool may_grant_more(const ManifestEntry& now, const ManifestEntry& before) {
-  if ((before.mode & 0555) == 0555) return false;  // it has hidden nothing
-  return now.uid != before.uid || now.gid != before.gid || (now.mode & ~before.mode) != 0;
+  const unsigned reading = before.type == EntryType::database ? 0444 : 0555;
+  if ((before.mode & reading) == reading) return false;  // it has hidden nothing
+  return now.uid != before.uid || now.gid != before.gid || (now.mode & ~before.mode & reading) != 0;
 }
 
 std::vector<std::string> directories_above(std::string path) {

@@ -169,7 +169,7 @@ inline std::string former_path(const std::string& key) {
   return key.substr(key.find('/') + 1);
 }
 
-/// True if a directory with the rights `now` may let a user reach a file that `before` has hidden.
+/// True if a database or a directory with the rights `now` may let a user read what `before` has hidden.
 bool may_grant_more(const ManifestEntry& now, const ManifestEntry& before);
 
 /// Appends the index and the digest of each group.

@@ -55,6 +55,19 @@ class Follower(FollowerCase):
         self.assertIn("No problems", self.sluice("status", "--url", follower.url)[0])
 
     def test_deleted_database_stays_private_until_its_successor_has_arrived(self):
+        def replace(path):
+            os.unlink(path)
+            with as_user(OTHER_USER):
+                add_rows(path, rows=500)
+        self.check_private_until_the_change_has_arrived(replace)
+
+    def test_older_content_stays_private_when_the_database_is_opened(self):
+        def write_and_open(path):
+            add_rows(path, rows=500)
+            os.chmod(path, 0o644)
+        self.check_private_until_the_change_has_arrived(write_and_open)
+
+    def check_private_until_the_change_has_arrived(self, change):
         primary = self.backed_up()
         os.chmod(primary.mount, 0o777)
         old = add_rows(primary.path("a.db"))
@@ -64,9 +77,8 @@ class Follower(FollowerCase):
         follower.stop()
         with as_root():
             known = set(glob.glob(f"{self.directory}/a.db/ltx/*/*.ltx"))
-        os.unlink(primary.path("a.db"))
-        with as_user(OTHER_USER):
-            new = add_rows(primary.path("a.db"), rows=500)
+        change(primary.path("a.db"))
+        new, info = dump(primary.path("a.db")), os.stat(primary.path("a.db"))
         self.sync(primary)
         primary.stop()
         with as_root():
@@ -84,7 +96,8 @@ class Follower(FollowerCase):
                 write(path, content)
         follower.start()
         follower.wait_ready()
-        self.assertEqual((os.stat(follower.path("a.db")).st_uid, dump(follower.path("a.db"))), (OTHER_USER, new))
+        arrived = os.stat(follower.path("a.db"))
+        self.assertEqual((arrived.st_uid, arrived.st_mode, dump(follower.path("a.db"))), (info.st_uid, info.st_mode, new))
 
     def test_barrier_waits_for_no_interval(self):
         primary = self.backed_up(extra=["--backup-interval", "1h"])

@@ -307,6 +307,61 @@ TEST_F(ApplyTree, PromotionKeepsADeletedDatabasePrivateInADirectoryThatWasOpened
   EXPECT_EQ(published("d/later.db").mode, 0644u);
 }
 
+class DeletedRows : public ApplyTree {
+ protected:
+  /// Creates d/a.db on both nodes. Only the primary deletes its rows, and then gives `opened` the mode 0755.
+  ChangeSet delete_rows_and_open(const std::string& opened) {
+    Source source(dir.path() + "/rows.db", 4096, "WAL");
+    create_accounts(source.sql(), 10);
+    const ChangeSet with_rows = source.next();
+    EXPECT_TRUE(primary.apply("d/a.db", with_rows).has_value());
+    for (const std::string path : {"", "d", "d/a.db"})
+      fs::permissions(primary.path(path), fs::perms(path == opened ? 0700 : 0755));
+    recorder.record_subtree("");
+    send_manifest();
+    EXPECT_TRUE(replica.apply("d/a.db", with_rows).has_value());
+    source.sql().exec("DELETE FROM account");
+    ChangeSet without_rows = source.next();
+    EXPECT_TRUE(primary.apply("d/a.db", without_rows).has_value());
+    fs::permissions(primary.path(opened), fs::perms(0755));
+    recorder.record_attributes(opened);
+    send_manifest();
+    return without_rows;
+  }
+
+  void expect_hidden_until_the_deletion_arrives(const std::string& opened) {
+    const ChangeSet without_rows = delete_rows_and_open(opened);
+    EXPECT_EQ(fs::status(replica.path("d/a.db")).permissions() & fs::perms(0077), fs::perms::none);
+    ASSERT_TRUE(replica.apply("d/a.db", without_rows).has_value());
+    EXPECT_EQ(fs::status(replica.path("d/a.db")).permissions(),
+              fs::status(primary.path("d/a.db")).permissions());
+  }
+};
+
+TEST_F(DeletedRows, StayHiddenWhenTheirDatabaseIsOpened) {
+  expect_hidden_until_the_deletion_arrives("d/a.db");
+}
+
+TEST_F(DeletedRows, StayHiddenWhenTheirDirectoryIsOpened) {
+  expect_hidden_until_the_deletion_arrives("d");
+}
+
+TEST_F(DeletedRows, StayHiddenWhenTheRootIsOpened) {
+  expect_hidden_until_the_deletion_arrives("");
+}
+
+TEST_F(DeletedRows, StayHiddenIfAPromotionBringsThemBack) {
+  delete_rows_and_open("d/a.db");
+  promote();
+  EXPECT_EQ(published("d/a.db").mode & 0077, 0u);
+}
+
+TEST_F(DeletedRows, KeepNoChmodFromAPromotedReplicaThatHasTheirDeletion) {
+  ASSERT_TRUE(replica.apply("d/a.db", delete_rows_and_open("d/a.db")).has_value());
+  promote();
+  EXPECT_EQ(published("d/a.db").mode & 0044, 0044u);
+}
+
 TEST_F(ApplyTree, DatabaseThatARenameReplacesStaysPrivateWhenItsDirectoryIsOpened) {
   for (const std::string directory : {"d", ""}) {
     const std::string name = fs::path(directory) / "a.db";
