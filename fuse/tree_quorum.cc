@@ -84,6 +84,20 @@ int TreeQuorum::await_manifest(const std::vector<std::string>& paths) {
   return conclude(paths, replicate_manifest(paths, mode_of(paths)));
 }
 
+// I13: a database's entry takes effect at its position, so a successor without that would undo the change.
+int TreeQuorum::await_permissions(const std::vector<std::string>& paths) {
+  CHECK(paths.size() == 1);
+  for (const auto& [name, entry] : store_.manifest().subtree(paths.front())) {
+    if (entry.listed_at.txid == Txid(0)) continue;
+    const storage::SyncMode mode = quorum_.needed(name);
+    if (!mode.waits()) continue;
+    if (const Result<void> held = quorum_.wait_for_database(name, entry.listed_at.txid, mode);
+        held.has_error())
+      return conclude(paths, held);
+  }
+  return await_manifest(paths);
+}
+
 int TreeQuorum::run(const Op& op, bool happened, FunctionRef<int()> perform) {
   CHECK(runs(op) && op.parked);
   std::vector<std::string> paths{std::string(op.path)};

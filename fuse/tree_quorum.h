@@ -45,12 +45,15 @@ class TreeQuorum {
   bool needs_quorum(const std::string& path, bool replaces = false) const;
   /// True if the manifest lists `path`.
   bool is_replicated(const std::string& path) const;
-  /// True if a request that gives `path` these permissions must call await_manifest(). That includes one that
-  /// changes nothing, if it repeats a request that has failed.
+  /// True if a request that gives `path` these permissions must call await_permissions(). That includes one
+  /// that changes nothing, if it repeats a request that has failed.
   bool waits_for(const std::string& path, const Permissions& wanted) const EXCLUDES(mutex_);
 
   /// Call after a change of `paths` that concerns no database's content. Blocks, and returns 0 or EIO.
   int await_manifest(const std::vector<std::string>& paths) EXCLUDES(mutex_);
+
+  /// Like await_manifest(), after a chmod or chown of `paths`.
+  int await_permissions(const std::vector<std::string>& paths) EXCLUDES(mutex_);
 
   /// True for the operations that run() takes: renames, and the removal of a database.
   static bool runs(const Op& op) {

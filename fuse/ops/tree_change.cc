@@ -82,6 +82,7 @@ void TreeChange::will_set(InodeId node, const Permissions& permissions) {
   const auto view = p_.nodes.find(node);
   if (!view || !view->linked) return;
   paths_ = {view->names->path};
+  await_ = &TreeQuorum::await_permissions;
   if (quorum_->waits_for(paths_.front(), permissions)) require_quorum();
 }
 
@@ -112,7 +113,7 @@ void TreeChange::reply(Request request, std::function<void(Request&, int)> answe
                           ? EIO
                           : 0;
         if (outcome == 0 && change.waits_)
-          outcome = change.quorum_ != nullptr ? change.quorum_->await_manifest(change.paths_)
+          outcome = change.quorum_ != nullptr ? (change.quorum_->*change.await_)(change.paths_)
                                               : fail_without_quorum();
         if (outcome == 0) return send(parked->second, 0);
         const auto stale = note_stale(change.p_, change.names_);

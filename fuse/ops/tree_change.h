@@ -55,6 +55,7 @@ class TreeChange {
   ObserverSwitch::Use observer_;
   const restart::Flight flight_;
   TreeQuorum* const quorum_ = observer_->tree().quorum();
+  int (TreeQuorum::*await_)(const std::vector<std::string>&) = &TreeQuorum::await_manifest;
   bool waits_ = flight_.needs_quorum();  ///< a hot restart must not end the wait
   std::vector<ChangedName> names_;
   std::vector<std::string> paths_;

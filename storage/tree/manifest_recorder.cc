@@ -90,13 +90,10 @@ void relist_opened_databases(const Store& store, ManifestEntries& changes) {
   for (const auto& [name, listed] : opened) {
     const auto database = listed.type == EntryType::database ? store.find(name) : nullptr;
     if (database == nullptr) continue;
-    // A failover may discard a commit that has not returned yet, and must not undo the chmod with it.
-    const bool is_tentative = database->is_tentative();
     const DatabaseState state = database->state();
-    const Txid txid(state.pos.txid.value() - (is_tentative ? 1 : 0));
-    if (txid <= listed.listed_at.txid) continue;
+    if (state.pos.txid <= listed.listed_at.txid) continue;
     ManifestEntry& entry = changes.try_emplace(name, listed).first->second;
-    if (entry.type == EntryType::database) entry.listed_at = {state.epoch, txid};
+    if (entry.type == EntryType::database) entry.listed_at = {state.epoch, state.pos.txid};
   }
 }
 

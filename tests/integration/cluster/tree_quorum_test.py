@@ -124,6 +124,19 @@ class Failover(TreeCase):
 
         self.check(replace, lambda node: count(node.path("a.db")) == 500)
 
+    def test_chmod_that_opens_a_database_during_a_commit(self):
+        def commit(path):
+            with contextlib.closing(connect(path)) as db:
+                db.execute("CREATE TABLE large AS SELECT randomblob(2000000)")
+
+        def change(node):
+            os.chmod(node.path("a.db"), 0o600)
+            self.enterContext(concurrent.futures.ThreadPoolExecutor(1)).submit(commit, node.path("a.db"))
+            self.wait_waiting(node)
+            os.chmod(node.path("a.db"), 0o644)
+
+        self.check(change, lambda node: mode(node.path("a.db")) == 0o644)
+
     def test_changes_of_the_manifest(self):
         """A later change would carry an earlier one along, so the replica must show each one at once."""
         primary, link, replica = self.linked_pair("30s")
