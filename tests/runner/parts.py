@@ -58,11 +58,11 @@ VERDICT_MINUTES = 75
 VERDICT = (
     Part("build", (BUILD,), minutes=20, downloads=(*FOR_VERDICT, FETCH_SQLITE)),
     Part("gate", (), RELEASE, ("gate",), minutes=12),
-    Part("slow", (), RELEASE, ("slow",), minutes=13),
+    Part("slow", (), RELEASE, ("slow",), minutes=17),
     Part("faults", (), RELEASE, ("faults",), minutes=10, finally_run=("python3 -B tests/runner/seeds.py",), included=(
         r"sim\.seeded_(quorum|async|forward_quorum|files_forward_quorum)", r"powerloss\.seeded", r"differential\.seeded_forward\.native",
         r"torture\.two_nodes\.seeded", r"system\.seeded\.all")),
-    Part("package", (), RELEASE, ("deploy", "compat"), minutes=16, downloads=(PREPARE_IMAGES,), included=(
+    Part("package", (), RELEASE, ("deploy", "compat"), minutes=14, downloads=(PREPARE_IMAGES,), included=(
         r"deploy\.build_(package|images)", r"deploy\.setups\.(OneServer|OneServerWithoutDisk|Failover|EveryNode)",
         r"deploy\.volumes\.OneMachine", r"deploy\.adversities\.Reboot\.short", r"compat\.on_primary\.Gitea")),
     Part("asan", build_preset("asan"), "build/asan", ("gate",), excluded=UNSANITIZED + LONG_HISTORIES + "^plain[.]", minutes=22,
