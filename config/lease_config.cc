@@ -54,17 +54,9 @@ void take_bucket_from_backup(Config& config) {
   const auto backup = std::ranges::find_if(config.backup.locations, has_bucket);
   if (backup == config.backup.locations.end()) return;
   LeaseConfig& lease = config.lease;
-  const auto default_to = [](std::string& setting, std::string value) {
-    if (setting.empty()) setting = std::move(value);
-  };
+  lease.backup = *backup;
   lease.s3_bucket = backup->bucket;
-  lease.azure_account = backup->account;
-  default_to(lease.key, backup->path + "/" + backup::kInternalDirectory + "election");
-  default_to(lease.s3_region, backup->option("region"));
-  default_to(lease.s3_endpoint, backup->option("endpoint"));
-  default_to(lease.ca_file, backup->option("ca-file"));
-  if (const std::string style = backup->option("force-path-style"); !style.empty())
-    lease.s3_path_style = style == "true";
+  if (lease.key.empty()) lease.key = backup->path + "/" + backup::kInternalDirectory + "election";
 }
 
 /// The address at which the other machines of a private network probably reach this one. On Fly, that is not

@@ -9,6 +9,7 @@
 #include <string>
 #include <vector>
 
+#include "backup/store/location.h"
 #include "base/errors.h"
 #include "cluster/lease/lease.h"
 
@@ -36,9 +37,8 @@ struct LeaseConfig {
   std::string s3_bucket;
   std::string s3_region;
   std::string s3_endpoint;
-  std::optional<bool> s3_path_style;   ///< from the backup's URL
-  std::string azure_account;           ///< likewise
-  bool has_conditional_writes = true;  ///< likewise; only a volume without failover can do without them
+  std::optional<backup::Location> backup;  ///< whose bucket has the lease, and whose options apply to it
+  bool has_conditional_writes = true;      ///< only a volume without failover can do without them
 
   bool uses_bucket() const { return type == "s3" || type == "gs" || type == "abs"; }
   Duration ttl() const {

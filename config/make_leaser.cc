@@ -2,6 +2,7 @@
 #include <algorithm>
 #include <cstdlib>
 
+#include "backup/store/bucket_store.h"
 #include "backup/store/keys.h"
 #include "base/input_file.h"
 #include "base/os.h"
@@ -102,13 +103,16 @@ Store s3(const Config& node, const SecretSource& secrets) {
   options.is_permanent = node.keeps_lease();
   options.has_conditional_writes = config.has_conditional_writes;
   options.outage_extends_lease = node.volume;
-  options.service = config.type;
-  options.account = config.azure_account;
-  options.bucket = config.s3_bucket;
+  if (config.backup) {
+    TRY_ASSIGN(net::PartedUpload headers, backup::object_headers(*config.backup));
+    options.bucket = backup::bucket_options(*config.backup);
+    options.object_headers = std::move(headers.object);
+    options.key_headers = std::move(headers.part);
+  }
+  options.bucket.bucket = config.s3_bucket;
+  if (!config.s3_region.empty()) options.bucket.region = config.s3_region;
+  if (!config.s3_endpoint.empty()) options.bucket.endpoint = config.s3_endpoint;
   if (!config.key.empty()) options.path = config.key;
-  options.region = config.s3_region;
-  options.endpoint = config.s3_endpoint;
-  options.path_style = config.s3_path_style;
   return cluster::make_s3_leaser(std::move(options));
 }
 

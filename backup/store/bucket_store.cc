@@ -164,7 +164,9 @@ class BucketStore final : public ObjectStore {
   std::atomic<bool> has_batch_delete_{true};  ///< until the store refuses one
 };
 
-net::BucketOptions client_options(const Location& location) {
+}  // namespace
+
+net::BucketOptions bucket_options(const Location& location) {
   net::BucketOptions options;
   options.service = location.scheme;
   options.bucket = location.bucket;
@@ -174,10 +176,6 @@ net::BucketOptions client_options(const Location& location) {
   if (const std::string style = location.option("force-path-style"); !style.empty())
     options.path_style = style == "true";
   options.http.ca_file = location.option("ca-file");
-  options.http.max_body = ObjectStore::kMaxReadBytes;
-  options.http.connect_timeout = std::chrono::seconds(5);
-  options.http.response_timeout = options.http.stall_timeout = std::chrono::seconds(30);
-  options.http.repeat_after = std::chrono::seconds(2);  // a commit waits for five by default
   return options;
 }
 
@@ -205,11 +203,14 @@ Result<net::PartedUpload> object_headers(const Location& location) {
   return headers;
 }
 
-}  // namespace
-
 Result<std::unique_ptr<ObjectStore>> open_bucket_store(const Location& location, int attempts) {
   TRY_ASSIGN(auto headers, object_headers(location));
-  TRY_ASSIGN(auto client, net::BucketClient::create(client_options(location)));
+  net::BucketOptions options = bucket_options(location);
+  options.http.max_body = ObjectStore::kMaxReadBytes;
+  options.http.connect_timeout = std::chrono::seconds(5);
+  options.http.response_timeout = options.http.stall_timeout = std::chrono::seconds(30);
+  options.http.repeat_after = std::chrono::seconds(2);  // a commit waits for five by default
+  TRY_ASSIGN(auto client, net::BucketClient::create(std::move(options)));
   return std::unique_ptr<ObjectStore>(
       std::make_unique<BucketStore>(location, std::move(client), attempts, std::move(headers)));
 }

@@ -22,10 +22,12 @@ Condition if_version(const std::string& etag) {
 
 class S3Store final : public DocumentStore {
  public:
-  S3Store(std::string prefix, std::unique_ptr<net::BucketClient> client, bool has_conditional_writes)
+  S3Store(std::string prefix, std::unique_ptr<net::BucketClient> client, const S3LeaseOptions& options)
       : prefix_(std::move(prefix)),
         client_(std::move(client)),
-        has_conditional_writes_(has_conditional_writes) {}
+        object_headers_(options.object_headers),
+        key_headers_(options.key_headers),
+        has_conditional_writes_(options.has_conditional_writes) {}
 
   // All nodes probe the same object, so another node may write between two steps. A distant store may
   // not answer all steps within one deadline, so the next call continues after those that have passed.
@@ -126,6 +128,8 @@ class S3Store final : public DocumentStore {
   net::BucketRequest put_request(const std::string& object, const std::string& text,
                                  const Condition& condition) const {
     net::BucketRequest request{"PUT", prefix_ + object, {}, {{"content-type", "application/json"}}, text};
+    request.headers.insert(object_headers_.begin(), object_headers_.end());
+    request.headers.insert(key_headers_.begin(), key_headers_.end());
     if (has_conditional_writes_) request.headers.insert(condition);
     return request;
   }
@@ -141,8 +145,13 @@ class S3Store final : public DocumentStore {
   }
 
   Result<Document> get(const std::string& object, MonotonicTime deadline) {
-    net::BucketRequest request{"GET", prefix_ + object};
+    net::BucketRequest request{"GET", prefix_ + object, {}, key_headers_};
     TRY_ASSIGN(net::HttpResponse response, client_->send(request, deadline));
+    // Version 0.3 stored the lease without SSE-C, and S3 refuses a key for such an object.
+    if (response.status == 400 && !key_headers_.empty()) {
+      request.headers.clear();
+      TRY_ASSIGN(response, client_->send(request, deadline));
+    }
     if (client_->says_missing(request, response)) return Document{};
     if (response.status != 200) return refusal(response);
     return Document{std::move(response.body), net::field_of(response.headers, "etag")};
@@ -150,6 +159,8 @@ class S3Store final : public DocumentStore {
 
   const std::string prefix_;  ///< of the objects' keys
   const std::unique_ptr<net::BucketClient> client_;
+  const net::HttpFields object_headers_;
+  const net::HttpFields key_headers_;
   const bool has_conditional_writes_;
   std::atomic<bool> has_passed_new_{false};
   std::atomic<bool> has_passed_other_{false};
@@ -172,9 +183,7 @@ std::string object_prefix(std::string path) {
 }  // namespace
 
 Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options) {
-  net::BucketOptions bucket{options.service, options.bucket,    options.account, options.endpoint, {},
-                            options.region,  options.path_style};
-  bucket.http.ca_file = options.ca_file;
+  if (!options.ca_file.empty()) options.bucket.http.ca_file = options.ca_file;
   const std::string framed = "/" + options.path + "/";
   if (!is_plain(framed, "-_./") || framed.find("/./") != std::string::npos ||
       framed.find("/../") != std::string::npos)
@@ -184,11 +193,10 @@ Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options) {
   const DocumentLeaserOptions timing{options.ttl, options.margin, options.poll_interval, options.is_permanent,
                                      options.outage_extends_lease};
   const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
-    TRY_ASSIGN(auto client, net::BucketClient::create(bucket));
+    TRY_ASSIGN(auto client, net::BucketClient::create(options.bucket));
     const std::string prefix = object_prefix(options.path);
-    return with_signatures(
-        std::make_unique<S3Store>(prefix, std::move(client), options.has_conditional_writes),
-        options.bucket + "/" + prefix, options.keys);
+    return with_signatures(std::make_unique<S3Store>(prefix, std::move(client), options),
+                           options.bucket.bucket + "/" + prefix, options.keys);
   };
   return make_document_leaser(connect, timing);
 }

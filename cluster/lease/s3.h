@@ -20,21 +20,17 @@
 #include "base/clock.h"
 #include "cluster/lease/lease.h"
 #include "cluster/lease/signed_store.h"
+#include "net/bucket/bucket_client.h"
 
 namespace sluice::cluster {
 
 struct S3LeaseOptions {
-  std::string service = "s3";  ///< see net::BucketOptions for these three
-  std::string account;
-  std::string bucket;
+  net::BucketOptions bucket;
+  net::HttpFields object_headers;  ///< for each write, such as those of server-side encryption
+  net::HttpFields key_headers;     ///< of SSE-C, for each read and write
   /// Object name prefix (letters, digits and "-_./"); unique per cluster within the bucket.
   std::string path = "sluice";
-  std::string region;  ///< see net::BucketOptions for this default and the next
-  std::string endpoint;
-  /// True selects ENDPOINT/BUCKET/PATH, the default if `endpoint` is set. False selects BUCKET.ENDPOINT/PATH,
-  /// which AWS requires for new buckets; with TLS the bucket name must then have no dots.
-  std::optional<bool> path_style;
-  std::string ca_file;  ///< PEM; empty: AWS_CA_BUNDLE, or the machine's certificate authorities
+  std::string ca_file;  ///< if set, it replaces that of `bucket`
   DocumentKeySource keys = [] { return DocumentKeys(); };
   /// Time from the last renewal until a failed primary is replaced. The primary renews every TTL / 3.
   Duration ttl = std::chrono::seconds(30);

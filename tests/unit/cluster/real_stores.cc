@@ -79,8 +79,8 @@ class RealKubernetes final : public RealStore {
 class RealMinio final : public RealStore {
   std::unique_ptr<Leaser> leaser(Duration ttl) override {
     auto options = timing<S3LeaseOptions>(ttl);
-    options.endpoint = door().url();
-    options.bucket = setting("BUCKET");
+    options.bucket.endpoint = door().url();
+    options.bucket.bucket = setting("BUCKET");
     options.path = key_;
     return make_s3_leaser(options).value();
   }

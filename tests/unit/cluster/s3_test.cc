@@ -42,9 +42,9 @@ class FakeKeys {
 
 S3LeaseOptions options_for(FakeS3& s3, Duration ttl) {
   S3LeaseOptions options;
-  options.bucket = "bucket";
-  options.region = "eu-test-1";
-  options.endpoint = s3.server().url();
+  options.bucket.bucket = "bucket";
+  options.bucket.region = "eu-test-1";
+  options.bucket.endpoint = s3.server().url();
   options.ttl = ttl;
   options.margin = LeaseStore::kMargin;
   options.poll_interval = milliseconds(20);
@@ -93,8 +93,8 @@ TEST_F(S3Test, FirstAcquisitionSurvivesAClosedConnectionAtEveryRequest) {
 }
 
 TEST_F(S3Test, FindsRegionAndEndpointInTheEnvironment) {
-  ::setenv("AWS_REGION", std::exchange(options_.region, "").c_str(), 1);
-  ::setenv("AWS_ENDPOINT_URL", std::exchange(options_.endpoint, "").c_str(), 1);
+  ::setenv("AWS_REGION", std::exchange(options_.bucket.region, "").c_str(), 1);
+  ::setenv("AWS_ENDPOINT_URL", std::exchange(options_.bucket.endpoint, "").c_str(), 1);
   const auto lease = acquire();
   ::unsetenv("AWS_REGION");
   ::unsetenv("AWS_ENDPOINT_URL");
@@ -129,8 +129,8 @@ TEST_F(S3Test, RetriesConflicts) {
 
 TEST_F(S3Test, BucketInTheHostName) {
   const std::string url = s3_.server().url();
-  options_.endpoint = "http://localhost" + url.substr(url.rfind(':')) + "/";
-  options_.path_style = false;
+  options_.bucket.endpoint = "http://localhost" + url.substr(url.rfind(':')) + "/";
+  options_.bucket.path_style = false;
   options_.path = "/a/b/";
   ::setenv("no_proxy", "localhost", 1);
   const auto lease = acquire();
@@ -170,7 +170,7 @@ TEST_F(S3Test, ErrorsOmitSecrets) {
 
 TEST_F(S3Test, ReportsInvalidOptions) {
   const S3LeaseOptions right = options_;
-  options_.bucket = "missing";
+  options_.bucket.bucket = "missing";
   EXPECT_NE(acquire().error().message.find("NoSuchBucket"), std::string::npos);
   for (const char* path : {"a b", "../x", "a/./b", "%41"}) {
     options_ = right;
@@ -180,7 +180,7 @@ TEST_F(S3Test, ReportsInvalidOptions) {
   for (const char* endpoint :
        {"ftp://s3.example.com", "https://key:secret@s3.example.com", "https://a/b?c"}) {
     options_ = right;
-    options_.endpoint = endpoint;
+    options_.bucket.endpoint = endpoint;
     EXPECT_EQ(acquire().error().code, Errc::invalid_argument) << endpoint;
   }
 }
