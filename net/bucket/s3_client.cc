@@ -82,6 +82,8 @@ class S3Client final : public BucketClient {
     if (request.method == "PUT" || request.method == "POST")
       sign.headers.try_emplace("content-type", "application/octet-stream");
     sign_request(sign, credentials, region_, system_clock().wall_ms());
+    // Without it, each region of a global bucket of Tigris answers from its own copy. Other stores ignore it.
+    sign.headers["x-tigris-consistent"] = "true";
     auto response = send_to(*http_, fmt::format("{}://{}{}?{}", scheme_, host_, sign.path, sign.query),
                             sign.headers, request, deadline);
     if (response.has_value() && response->status >= 400 && rejects_credentials(error_code(*response)))
