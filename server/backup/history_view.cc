@@ -255,26 +255,26 @@ Result<std::map<std::string, std::int64_t>> HistoryView::points() {
   return times;
 }
 
-Result<std::vector<std::string>> HistoryView::list(std::int64_t time_ms, const std::string& path) {
+Result<std::vector<fuse::HistoryName>> HistoryView::list(std::int64_t time_ms, const std::string& path) {
   std::set<std::string> all;
   Result<void> failure;
   for (const auto& store : stores_)
     if (Result<void> listed = list_in(*store, time_ms, path, all); listed.has_error())
       failure = std::move(listed);
   if (all.empty()) TRY(failure);
-  std::vector<std::string> names(all.begin(), all.end());
+  std::vector<fuse::HistoryName> names;
+  for (const std::string& name : all) names.push_back({name});
   const std::uint32_t owner = local_.manifest().find(path).uid;
   TRY(for_each_in_parallel(names.size(), [&](std::size_t i) {
-    const std::string child = path.empty() ? names[i] : path + "/" + names[i];
+    const std::string child = path.empty() ? names[i].name : path + "/" + names[i].name;
     const auto entry = find(time_ms, child);
-    const bool missing = entry.has_error() && entry.error().code == Errc::not_found;
+    if (entry.has_error() && entry.error().code == Errc::not_found) names[i].name.clear();
     // A user who reuses the name of a private directory must not learn the names that it had.
-    const bool foreign = entry.has_value() && entry->read && !path.empty() && owner != 0 &&
-                         owner != entry->uid && !current_permissions(child, *entry);
-    if (missing || foreign) names[i].clear();
+    names[i].is_only_for_root = entry.has_value() && entry->read && !path.empty() && owner != 0 &&
+                                owner != entry->uid && !current_permissions(child, *entry);
     return Result<void>();
   }));
-  std::erase(names, "");
+  std::erase_if(names, [](const fuse::HistoryName& one) { return one.name.empty(); });
   return names;
 }
 
