@@ -32,7 +32,7 @@ Expired find_expired(const Catalog& catalog, const Needs& needs) {
     if (snapshot.max.value() <= needs.oldest) expired.end = std::max(expired.end, snapshot.max);
   for (const std::uint64_t version : needs.points)
     if (version < expired.end.value()) expired.kept.emplace_back(version);
-  if (!expired.kept.empty()) expired.kept.push_back(expired.end);
+  if (!expired.kept.empty() && !needs.is_oldest_deleted) expired.kept.push_back(expired.end);
   return expired;
 }
 

@@ -26,7 +26,8 @@ std::vector<Expiry> merged_uploads(const Catalog& catalog, const Needs& needs, c
 struct Expired {
   Txid end;  ///< the last snapshot or deletion that is not within that period; 0 if there is none
   /// The TXIDs that objects of kKeptLevel have to reach, in order: those of the kept restore points, and then
-  /// `end`, so that the next kept point can be a difference too.
+  /// `end`, so that the next kept point can be a difference too. A deletion is not among them, because no
+  /// point has the changes before it.
   std::vector<Txid> kept{};
   bool operator==(const Expired&) const = default;
 };

@@ -4,6 +4,7 @@
 
 #include "backup/restore/download.h"
 #include "base/check.h"
+#include "base/timestamp.h"
 #include "storage/ltx/checksum.h"
 
 namespace sluice::backup {
@@ -80,6 +81,10 @@ Result<Replayed> replay(const Archive& archive, const ReplayOptions& options, Pa
   for (bool is_planned = options.first_plan.has_value();; is_planned = false) {
     TRY_ASSIGN(RestorePlan plan, is_planned ? *options.first_plan : planner.plan());
     CHECK(options.after < plan.point.txid);
+    if (plan.objects.empty())
+      return make_error(Errc::not_found, fmt::format("{} was deleted at {}, and its last content is gone; "
+                                                     "`sluice backup list` shows the earlier points",
+                                                     archive.url(), format_utc(plan.point.timestamp_ms)));
     std::erase_if(plan.objects, [&options](const Object& object) { return object.max <= options.after; });
     PlanRun run(archive, plan, options, consumer);
     if (const Result<void> done = run.run(); done.has_error()) {

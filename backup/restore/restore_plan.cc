@@ -76,7 +76,12 @@ Result<RestorePlan> RestorePlanner::plan_once() {
   }
   RestorePlan planned;
   planned.objects = catalog.plan(txid);
-  if (planned.objects.empty()) return unreachable(catalog, txid);
+  if (planned.objects.empty()) {
+    const auto last = catalog.objects().lower_bound({0, Txid(0), txid});
+    if (last == catalog.objects().end() || last->max != txid) return unreachable(catalog, txid);
+    TRY_ASSIGN(planned.point, read_point(*last));
+    return planned.point.is_deletion() ? Result<RestorePlan>(planned) : unreachable(catalog, txid);
+  }
   // Litestream 0.5.10 reads a snapshot from the live WAL, so it can include commits after its TXID.
   while (time != nullptr && planned.objects.front().level == kSnapshotLevel) {
     TRY_ASSIGN(const DatabasePoint snapshot, read_point(planned.objects.front()));

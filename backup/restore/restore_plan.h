@@ -28,7 +28,8 @@ using Target = std::variant<Latest, AtTime, Txid, Recorded>;
 
 struct RestorePlan {
   DatabasePoint point;
-  /// To apply in order. Objects with another page size than the point's are superseded by later ones.
+  /// To apply in order. Objects with another page size than the point's are superseded by later ones. Empty
+  /// for a deletion whose content has expired.
   std::vector<Object> objects;
 
   std::uint64_t download_bytes() const;
