@@ -4,6 +4,7 @@
 
 #include "backup/archive/archive.h"
 #include "backup/archive/pack_reader.h"
+#include "backup/maintenance/erasure.h"
 #include "backup/upload/pack_writer.h"
 #include "base/check.h"
 #include "base/parallel.h"
@@ -307,12 +308,11 @@ Result<void> TreeMaintainer::remove_before(const PointObject& oldest, const Need
     return {};
 
   TRY_ASSIGN(auto packs, list_packs(remote_));
-  const auto spare = [&packs](const Tree& tree) {
-    for (const auto& [pack, bytes] : tree.used_packs()) packs.erase(pack);
-  };
+  std::erase_if(packs, [&](const auto& pack) { return pack.first.first_use() >= number_of(oldest); });
+  PackUse used;
   {
     TRY_ASSIGN(const Tree then, read_complete_point(remote_, oldest));
-    spare(then);
+    used.add(then.contents);
   }
   {
     // The latest state needs no further pack, unless version 0.1 has continued the generation after a
@@ -320,7 +320,7 @@ Result<void> TreeMaintainer::remove_before(const PointObject& oldest, const Need
     Tree latest;
     TRY(read_tree(remote_, kLatestTree, latest));
     latest.entries.clear();
-    spare(latest);
+    used.add(latest.contents);
     TRY_ASSIGN(const bool has_all,
                is_kept ? Result<bool>(true) : keep(versions, needs, latest, number_of(oldest), next));
     if (!has_all) return {};  // only the verification gives a point up
@@ -331,12 +331,18 @@ Result<void> TreeMaintainer::remove_before(const PointObject& oldest, const Need
   if (object == present.end() && !std::ranges::includes(needs.lost, versions)) return {};
   TRY_ASSIGN(const Points kept, object != present.end() ? read_points(remote_, *object) : Points());
   for (const Point& point : kept.points)
-    for (const auto& [path, content] : point.contents)
-      for (const Extent& extent : content.extents) packs.erase(extent.pack);
-  // The packs go first, because only an expired point makes this function look for them again.
+    for (const auto& [path, content] : point.contents) used.add(content.extents);
+  // This can take long, so it comes while the old points still have all their packs.
+  std::set<std::uint64_t> intact;
+  std::ranges::set_difference(needs.points, needs.lost, std::inserter(intact, intact.end()));
+  const Result<void> erased = erase_unused_bytes(remote_, packs, used, intact, clock_.wall_ms());
+  if (erased.has_error() && erased.error().code != Errc::no_space)
+    return erased;  // a full store needs the rest
+
+  // The packs go before the points, because only an expired point makes this function look for them again.
   std::vector<std::string> keys;
   for (const auto& [pack, size] : packs)
-    if (pack.first_use() < number_of(oldest)) keys.push_back(pack.key());
+    if (!used.contains(pack)) keys.push_back(pack.key());
   TRY(remote_.remove(std::exchange(keys, {})));
   for (auto expired = listed.begin(); expired != first_kept; ++expired) keys.push_back(expired->key());
   for (const PointObject& replaced : former)

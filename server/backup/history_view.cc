@@ -26,6 +26,20 @@ fuse::HistoryEntry directory_entry(std::uint32_t uid, std::uint32_t gid, std::ui
   return {.uid = uid, .gid = gid, .mode = mode, .modified_ms = time_ms, .read = nullptr};
 }
 
+/// False if no part of `piece`, which is from one extent, can have been erased from its pack.
+bool may_be_erased(ByteView piece) {
+  constexpr std::ptrdiff_t kShortestInnerRun = 16;
+  return !piece.empty() && (piece.front() == std::byte{} || piece.back() == std::byte{} ||
+                            !std::ranges::search_n(piece, kShortestInnerRun, std::byte{}).empty());
+}
+
+Result<void> check_not_expired(backup::ObjectStore& store, std::uint64_t files) {
+  TRY_ASSIGN(const backup::History history, backup::read_history(store));
+  if (history.points.empty() || history.follows_older_backup || history.needs("").points.contains(files))
+    return {};
+  return make_error(Errc::position, "its restore point has expired");
+}
+
 std::string directory_key(const std::string& path) {
   return path.empty() ? "" : backup::key_of_name(path) + "/";
 }
@@ -159,11 +173,13 @@ Result<fuse::HistoryEntry> HistoryView::find_in_tree(backup::ObjectStore& store,
   for (const auto& [pack, bytes] : own->used_packs())
     if (const auto embedded = tree->embedded.find(pack); embedded != tree->embedded.end())
       own->embedded.insert(*embedded);
-  entry.read = [this, &store, own, file = listed.file](std::uint64_t offset,
-                                                       std::size_t size) -> Result<Bytes> {
+  entry.read = [this, &store, own, file = listed.file, files = tree->identity().value()](
+                   std::uint64_t offset, std::size_t size) -> Result<Bytes> {
     const storage::ByteRange range = storage::ByteRange{offset, offset + size}.within({0, file.size});
     Bytes bytes(range.size());
+    bool needs_check = false;  // only a whole file has a digest
     const auto add = [&](std::uint64_t at, ByteView piece) -> Result<void> {
+      needs_check = needs_check || (range.size() != file.size && may_be_erased(piece));
       std::ranges::copy(piece, ByteSpan(bytes).subspan(at - offset).begin());
       return {};
     };
@@ -171,6 +187,7 @@ Result<fuse::HistoryEntry> HistoryView::find_in_tree(backup::ObjectStore& store,
       backup::PackReader packs(store, *own);
       return range.size() == file.size ? packs.read_verified(file, add) : packs.read(file, range, add);
     }));
+    if (needs_check) TRY(unless_down(store, [&] { return check_not_expired(store, files); }));
     return bytes;
   };
   return entry;
