@@ -218,7 +218,7 @@ bool History::is_lost(const RestorePoint& point) const {
 }
 
 Needs History::needs(const std::string& name) const {
-  Needs needs{.retention_ms = retention[Keep::within]};
+  Needs needs{.retention_ms = retention[Keep::within], .progress_ms = progress_ms};
   const auto track = tracks.find(name);
   if (track == tracks.end()) return needs;
   for (auto it = track->second.begin(); it != track->second.end(); ++it) {
@@ -228,7 +228,9 @@ Needs History::needs(const std::string& name) const {
     needs.points.insert(version.id);
     if (version.state == Version::State::lost) needs.lost.insert(version.id);
     const std::uint64_t end = std::next(it) != track->second.end() ? std::next(it)->first : UINT64_MAX;
-    for (auto point = std::ranges::lower_bound(points, it->first, {}, &RestorePoint::number);
+    const auto first = std::ranges::lower_bound(points, it->first, {}, &RestorePoint::number);
+    if (first != points.end()) needs.since_ms.emplace(version.id, first->progress_ms);
+    for (auto point = first;
          point != points.end() && point->number < end && !needs.lasting.contains(version.id); ++point) {
       const bool ends_interval =
           point + 1 == points.end() || point->time_ms / interval_ms != point[1].time_ms / interval_ms;

@@ -58,7 +58,15 @@ struct Needs {
   std::uint64_t thinnable = 0;        ///< up to this version, the points have been thinned out
   std::uint64_t oldest = 0;           ///< the continuous period begins with it; before it, only `points` stay
   bool is_oldest_deleted = false;
-  std::int64_t retention_ms = 0;  ///< the continuous period; 0 if no object may be deleted
+  std::int64_t retention_ms = 0;                     ///< the continuous period; 0 if no object may be deleted
+  std::map<std::uint64_t, std::int64_t> since_ms{};  ///< by version: the progress of its first point
+  std::int64_t progress_ms = 0;                      ///< now
+
+  /// The progress since the backup has reached `version`; the highest value if no point has any version.
+  std::int64_t age_ms(std::uint64_t version) const {
+    const auto first = since_ms.lower_bound(version);
+    return since_ms.empty() ? INT64_MAX : first == since_ms.end() ? 0 : progress_ms - first->second;
+  }
 };
 
 /// Does no I/O, and reads no clock. Value type.

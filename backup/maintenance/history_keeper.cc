@@ -148,7 +148,9 @@ Needs HistoryKeeper::needs(const std::string& name, std::uint64_t deletion) {
     if (track.empty()) track[history_.points.back().number + 1] = {};
     if (Version& last = track.rbegin()->second; last == Version()) last.id = deletion;
   }
-  return history_.needs(name);
+  Needs needs = history_.needs(name);
+  needs.progress_ms = progress_at(clock_.now());
+  return needs;
 }
 
 std::uint64_t HistoryKeeper::highest_version(const std::string& name) const {

@@ -197,7 +197,13 @@ std::int64_t Maintainer::snapshot_due_ms() const {
   if (snapshots.empty()) return 0;
   // Only a later snapshot lets objects expire.
   const std::int64_t retention_ms = needs_.retention_ms == 0 ? kNever : needs_.retention_ms;
-  return snapshots.back().stored_ms + std::min(policy_.snapshot_interval_ms, retention_ms);
+  const std::int64_t interval_ms = std::min(policy_.snapshot_interval_ms, retention_ms);
+  const std::int64_t due_ms = snapshots.back().stored_ms + interval_ms;
+  // Snapshots expire by progress. If the calendar alone made them, a server that rarely runs would collect
+  // them.
+  const std::int64_t age_ms = needs_.age_ms(snapshots.back().max.value());
+  if (age_ms >= interval_ms) return due_ms;
+  return std::max(due_ms, clock_.wall_ms() + std::max(interval_ms - age_ms, interval_ms / 1000));
 }
 
 Result<void> Maintainer::snapshot() {

@@ -119,10 +119,13 @@ bool TreeMaintainer::is_snapshot_due(const PointObject& beginning, const PointOb
   if (changed_bytes >= std::max(snapshot_bytes, kMinBytesPerSnapshot)) return true;
   if (changes.back().last - beginning.last >= kPointsPerSnapshot) return true;
   // Only a later snapshot lets objects expire.
-  const std::int64_t retention_ms = find_needs_().retention_ms;
+  const Needs needs = find_needs_();
+  const std::int64_t interval_ms =
+      std::min(policy_.snapshot_interval_ms, needs.retention_ms == 0 ? INT64_MAX : needs.retention_ms);
   const std::int64_t age_ms = clock_.wall_ms() - beginning.info.stored_ms;
-  return age_ms >= std::min(policy_.snapshot_interval_ms, retention_ms == 0 ? INT64_MAX : retention_ms) ||
-         age_ms < -Policy::kDay;
+  // As for a database, both the calendar and the progress must have advanced.
+  return (age_ms >= interval_ms || age_ms < -Policy::kDay) &&
+         needs.age_ms(point_number(beginning.generation, beginning.last + 1)) >= interval_ms;
 }
 
 Result<Points> TreeMaintainer::read_all(std::span<const PointObject> run) {
