@@ -89,7 +89,8 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
                 [this](const std::string& name) { changed(name); },
                 [this](const std::string& name) {
                   if (!heartbeats_.lists(name)) schedule(Chore::heartbeat, short_delay());
-                }}),
+                },
+                [this] { return takes_writes(); }}),
       maintenance_("backup-merge", kMaintenanceThreads, [this](const std::string& name) { maintain(name); }),
       chores_("backup-chores", kChoreThreads,
               [this](const std::string& key) { run_chore(static_cast<Chore>(key.front())); }) {
@@ -316,6 +317,11 @@ Result<void> Destination::prepare() {
   if (prepared_.has_value()) history_saved();
   prepare_again_ = deadline_in(kPrepareRetry);
   return prepared_;
+}
+
+bool Destination::takes_writes() {
+  return prepare().has_value() &&
+         remote_->put(kInternalDirectory + "probe", as_bytes("probe"), 0, IfExists::replace).has_value();
 }
 
 Destination::Outcomes Destination::sync(const std::string& name, const UploadRequest& request,

@@ -142,6 +142,7 @@ class Destination {
   Result<void> watch_writers();
   Duration watch_interval() const;
   Result<void> prepare() EXCLUDES(prepare_mutex_);
+  bool takes_writes();
   Maintained& maintained(const std::string& name) EXCLUDES(maintained_mutex_);
   void schedule_maintenance(const std::string& name, std::int64_t wall_ms);
   void uploaded(const std::string& name);

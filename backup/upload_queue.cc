@@ -122,15 +122,15 @@ void UploadQueue::run(const std::string& name) {
   UploadRequest request;
   bool is_awaited = context_.is_awaited(name);
   bool uploads_all = false;
-  unsigned earlier_failures = 0;
+  unsigned own_failures = 0;
   {
     MutexLock lock(mutex_);
     entry = &entries_[name];
     ++entry->begun;
     request = std::exchange(entry->request, {});
-    earlier_failures = entry->failures;
+    own_failures = entry->own_failures;
     uploads_all =
-        std::exchange(entry->is_requested, false) || is_awaited || entry->is_hurried || earlier_failures != 0;
+        std::exchange(entry->is_requested, false) || is_awaited || entry->is_hurried || entry->failures != 0;
     if (!entry->uploading_since) entry->uploading_since = entry->waiting_since;
     entry->waiting_since.reset();
     if (uploads_all && !entry->uploading_since) entry->uploading_since = entry->uncut_since;
@@ -139,8 +139,11 @@ void UploadQueue::run(const std::string& name) {
   Result<void> done = upload_cuts(name, request);
   if (done.has_value() && uploads_all) done = upload(name, request, {});
   board_.report(StatusBoard::Work::upload, name, done);
-  if (done.has_error() && !is_outage(done.error()) && !lacks_space(done) &&
-      earlier_failures + 1 >= kFailuresOfOneDatabase)
+  // A store that refuses the key refuses everything. The points then wait, so that each has all databases.
+  const bool is_own_failure = done.has_error() && !is_outage(done.error()) && !lacks_space(done) &&
+                              (is_refusal(done.error()) || hooks_.takes_writes());
+  own_failures = is_own_failure ? own_failures + 1 : 0;
+  if (own_failures >= kFailuresOfOneDatabase)
     for (const PointRecorder::Stop& stop : recorder_.stops(name))
       recorder_.reached(name, stop, Version{0, Version::State::unknown});
   std::optional<DatabasePoint> head;
@@ -155,6 +158,7 @@ void UploadQueue::run(const std::string& name) {
   {
     MutexLock lock(mutex_);
     ++entry->ended;
+    entry->own_failures = own_failures;
     is_awaited = is_awaited || entry->is_hurried;
     if (head && head->is_deletion()) entry->is_hurried = false;
     if (done.has_value()) {

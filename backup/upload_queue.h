@@ -29,6 +29,8 @@ class UploadQueue {
     std::function<void(const std::string& name)> needs_cut;
     /// Runs if an upload has failed, although the store answers.
     std::function<void(const std::string& name)> failed = [](const std::string&) {};
+    /// Tests whether the store takes a small write now. Blocks.
+    std::function<bool()> takes_writes = [] { return true; };
   };
   /// The references outlive it.
   UploadQueue(storage::Store& local, ObjectStore& remote, const UploadContext& context,
@@ -82,7 +84,8 @@ class UploadQueue {
     std::optional<MonotonicTime> waiting_since;    ///< a change that no upload has begun to read
     std::optional<MonotonicTime> uploading_since;  ///< a change that the running or failed upload has
     unsigned failures = 0;
-    std::uint64_t begun = 0;  ///< uploads
+    unsigned own_failures = 0;  ///< those of the last ones in a row that were not the whole store's
+    std::uint64_t begun = 0;    ///< uploads
     std::uint64_t ended = 0;
     std::optional<DatabasePoint> head;  ///< outlasts a failure
     Result<std::optional<DatabasePoint>> outcome = make_error(Errc::busy, "it has not been uploaded yet");
