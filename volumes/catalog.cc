@@ -110,8 +110,10 @@ Result<Settings> VolumeCatalog::choose_source(const std::string& name, unsigned 
     TRY_ASSIGN(const auto original, open_with_keys(from));
     TRY_ASSIGN(const backup::History history, backup::read_history(*original));
     if (const backup::RestorePoint* const point = history.find(at)) time = format_utc(point->time_ms);
-    if (!time.empty() && !history.points.empty() && !history.follows_older_backup &&
-        history.find(*parse_timestamp_ms(time), system_clock().wall_ms()) == nullptr)
+    TRY_ASSIGN(const backup::RestorePoint* const then,
+               time.empty() ? nullptr
+                            : history.find(parse_timestamp_ms(time).value_or(0), system_clock().wall_ms()));
+    if (!time.empty() && !history.points.empty() && !history.follows_older_backup && then == nullptr)
       return make_error(Errc::not_found,
                         fmt::format("the history of that volume begins at {}; correct the option `at`",
                                     format_utc(history.points.front().time_ms)));

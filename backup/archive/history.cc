@@ -1,10 +1,13 @@
 #include "backup/archive/history.h"
 
+#include <fmt/format.h>
+
 #include <algorithm>
 #include <chrono>
 
 #include "backup/archive/catalog.h"
 #include "base/check.h"
+#include "base/timestamp.h"
 
 namespace sluice::backup {
 namespace {
@@ -76,6 +79,36 @@ std::int64_t lifetime_ms(const History& history, const RestorePoint& point, cons
   return longest_ms;
 }
 
+/// True for each point between a step of the clock and the step that has taken it back. One of the two shows
+/// as a falling label.
+std::vector<bool> find_reverted_steps(const std::vector<RestorePoint>& points) {
+  const auto step_ms = [&points](std::size_t i) {
+    return points[i].time_ms - points[i - 1].time_ms - (points[i].progress_ms - points[i - 1].progress_ms);
+  };
+  std::vector<bool> is_between(points.size());
+  std::set<std::size_t> matched;  // each rise takes back one fall
+  for (std::size_t fall = 1; fall < points.size(); ++fall) {
+    // A small step would match the duration of a restart.
+    if (points[fall].time_ms >= points[fall - 1].time_ms || step_ms(fall) > -10 * Policy::kMinute) continue;
+    // A clock can be off by the same amount again, so the points on the other side must have run for longer.
+    const auto reverts = [&](std::size_t i) {
+      const RestorePoint& other_end = i < fall ? points.back() : points.front();
+      return std::abs(step_ms(i) + step_ms(fall)) < Policy::kMinute &&
+             std::abs(points[i].progress_ms - points[fall].progress_ms) <=
+                 std::abs(other_end.progress_ms - points[fall].progress_ms) &&
+             matched.insert(i).second;
+    };
+    for (std::size_t distance = 1; distance < points.size(); ++distance) {
+      const bool is_before = distance < fall && reverts(fall - distance);
+      if (!is_before && !(fall + distance < points.size() && reverts(fall + distance))) continue;
+      std::fill_n(is_between.begin() + static_cast<std::ptrdiff_t>(is_before ? fall - distance : fall),
+                  distance, true);
+      break;
+    }
+  }
+  return is_between;
+}
+
 /// The indexes of the points whose labels are believed, from the last one backwards. Labels contradict each
 /// other after a clock has been wrong. Those win that ascend for the longest running time, without counting
 /// labels after `horizon_ms`.
@@ -86,9 +119,10 @@ std::vector<std::size_t> believed_points(const History& history, std::int64_t ho
   };
   std::map<std::int64_t, Chain> best{{INT64_MIN, {}}};  // by the last label; a later label has more weight
   std::vector<std::size_t> previous(history.points.size());
+  const std::vector<bool> is_wrong = find_reverted_steps(history.points);
   for (std::size_t i = 0; i < history.points.size(); ++i) {
     const std::int64_t label = history.points[i].time_ms;
-    if (label > horizon_ms) continue;
+    if (label > horizon_ms || is_wrong[i]) continue;
     const Chain before = std::prev(best.upper_bound(label))->second;
     previous[i] = before.last;
     // A point also stands for the removed ones before it, whose labels were in the same period.
@@ -101,6 +135,25 @@ std::vector<std::size_t> believed_points(const History& history, std::int64_t ho
   std::vector<std::size_t> chain;
   for (std::size_t i = best.rbegin()->second.last; i != SIZE_MAX; i = previous[i]) chain.push_back(i);
   return chain;
+}
+
+/// True if the label and the running time of the point at `index` say that it was the latest one at
+/// `time_ms`.
+bool claims(const History& history, std::size_t index, std::int64_t time_ms) {
+  const RestorePoint& point = history.points[index];
+  const bool is_replaced = index + 1 != history.points.size() &&
+                           point.time_ms <= history.points[index + 1].time_ms &&
+                           history.points[index + 1].time_ms <= time_ms;
+  return point.time_ms <= time_ms && !is_replaced &&
+         time_ms - point.time_ms <= end_ms(history, index) - point.progress_ms;
+}
+
+Error unclear_time(const RestorePoint* one, const RestorePoint& other) {
+  return make_error(
+      Errc::invalid_argument,
+      fmt::format("the server's clock was wrong, so the backup cannot tell which state it had at that time; "
+                  "pass the exact time of a restore point, such as {}{}",
+                  one != nullptr ? format_utc(one->time_ms) + " or " : "", format_utc(other.time_ms)));
 }
 
 Version version_in(const History::Track& track, std::uint64_t number) {
@@ -164,21 +217,41 @@ void History::thin_out() {
   }
 }
 
-// Where two points could be meant, the earlier one is safe: it has no change that the later one lacks.
-const RestorePoint* History::find(std::int64_t time_ms, std::int64_t now_ms) const {
+// The points between two believed ones have wrong labels. Progress is never faster than the true time, so it
+// gives each of them an earliest and a latest time.
+Result<const RestorePoint*> History::find(std::int64_t time_ms, std::int64_t now_ms) const {
+  constexpr std::int64_t kUploadDelayMs = Policy::kMinute;  // from a point's label to its progress
   if (const auto exact = std::ranges::find(points, time_ms, &RestorePoint::time_ms); exact != points.end())
     return &*exact;
-  std::size_t found = SIZE_MAX;
-  for (const std::size_t i : believed_points(*this, std::max(time_ms, now_ms)))
-    if (found == SIZE_MAX && points[i].time_ms <= time_ms) found = i;
-  for (std::size_t i = 0; i + 1 < points.size() && i < found; ++i) {
-    const bool is_followed_by_fall = points[i + 1].time_ms < points[i].time_ms;
-    const bool ran_until_then = time_ms - points[i].time_ms <= end_ms(*this, i) - points[i].progress_ms;
-    if (points[i].time_ms <= time_ms && ran_until_then &&
-        (time_ms < points[i + 1].time_ms || is_followed_by_fall))
-      found = i;
+  const auto is_past = [time_ms](const RestorePoint& point) { return point.time_ms <= time_ms; };
+  if (points.empty() || (time_ms >= now_ms && std::ranges::all_of(points, is_past)))
+    return points.empty() ? nullptr : &points.back();
+  if (std::ranges::none_of(points, is_past) && std::ranges::is_sorted(points, {}, &RestorePoint::time_ms))
+    return nullptr;
+
+  const bool knows_present = !is_in_future(time_ms, now_ms);
+  std::optional<std::size_t> before;
+  std::size_t after = points.size();
+  for (const std::size_t i : believed_points(*this, knows_present ? now_ms + Policy::kMinute : INT64_MAX)) {
+    if (!is_past(points[i])) after = i;
+    if (is_past(points[i]) && !before) before = i;
   }
-  return found != SIZE_MAX ? &points[found] : nullptr;
+  const RestorePoint present{.time_ms = std::max(now_ms, time_ms), .progress_ms = progress_ms};
+  const RestorePoint& end = after != points.size() ? points[after] : present;
+  const RestorePoint* found = before ? &points[*before] : nullptr;
+  for (std::size_t i = before ? *before + 1 : 0; i < after; ++i) {
+    const RestorePoint& point = points[i];
+    const std::int64_t earliest_ms =
+        before ? points[*before].time_ms + (point.progress_ms - points[*before].progress_ms) - kUploadDelayMs
+               : INT64_MIN;
+    const std::int64_t latest_ms = end.time_ms - (end.progress_ms - point.progress_ms) + kUploadDelayMs;
+    if (time_ms < earliest_ms) break;
+    if (time_ms < std::min(latest_ms, end.time_ms)) return unclear_time(found, point);
+    found = &point;
+  }
+  for (std::size_t i = 0; i < points.size(); ++i)
+    if (&points[i] != found && claims(*this, i, time_ms)) return unclear_time(found, points[i]);
+  return found;
 }
 
 const RestorePoint* History::find(const std::string& name) const {

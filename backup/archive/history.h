@@ -109,8 +109,8 @@ struct History {
   void thin_out();
 
   /// The point for a restore to `time_ms`; nullptr if the history begins later. `now_ms` helps to recognise
-  /// the labels of a clock that was ahead.
-  const RestorePoint* find(std::int64_t time_ms, std::int64_t now_ms) const;
+  /// the labels of a clock that was ahead. Errc::invalid_argument if a wrong clock has left a choice.
+  Result<const RestorePoint*> find(std::int64_t time_ms, std::int64_t now_ms) const;
   const RestorePoint* find(const std::string& name) const;
   /// nullptr if a damaged list has lost it.
   const RestorePoint* find(const Update& update) const;

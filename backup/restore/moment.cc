@@ -6,7 +6,8 @@
 namespace sluice::backup {
 
 Result<Moment> Moment::at(const History& history, std::int64_t time_ms) {
-  if (const RestorePoint* const point = history.find(time_ms, system_clock().wall_ms())) {
+  TRY_ASSIGN(const RestorePoint* const point, history.find(time_ms, system_clock().wall_ms()));
+  if (point != nullptr) {
     if (history.damage.empty() || point != &history.points.back() || point->time_ms == time_ms)
       return Moment(history, *point);
     return make_error(Errc::corrupt, fmt::format("{}; the last one that is known is of {}", history.damage,
@@ -58,20 +59,25 @@ Result<void> Moment::read_files(ObjectStore& store, Tree& tree, const Inventory&
   return files != versions_->end() ? read_tree_version(store, files->second.id, tree) : Result<void>();
 }
 
-Target target_of_one(const History& history, const std::string& database, std::int64_t time_ms) {
-  const RestorePoint* const point = history.find(time_ms, system_clock().wall_ms());
+Result<Target> target_of_one(const History& history, const std::string& database, std::int64_t time_ms) {
+  TRY_ASSIGN(const RestorePoint* const point, history.find(time_ms, system_clock().wall_ms()));
   const auto track = history.tracks.find(database);
-  if (point == nullptr || track == history.tracks.end()) return AtTime{time_ms};
+  AtTime target{time_ms};
+  if (point == nullptr || track == history.tracks.end()) return Target(target);
   const Version version = history.version_at(*point, database);
   const auto next = track->second.upper_bound(point->number);
-  AtTime target{time_ms};
   if (next != track->second.end() && next->second.id != 0) target.last = Txid(next->second.id);
-  if (!version.has_content()) return target;
-  if (point->time_ms == time_ms) return Recorded{Txid(version.id)};
+  if (!version.has_content()) return Target(target);
+  // The times of the uploads count only between two points whose labels are right.
+  const RestorePoint* const successor = point != &history.points.back() ? point + 1 : nullptr;
+  const bool has_later_uploads =
+      successor == nullptr ||
+      (time_ms < successor->time_ms && history.version_at(*successor, database) != version);
+  if (point->time_ms >= time_ms || !has_later_uploads) return Target(Recorded{Txid(version.id)});
   target.first = Txid(version.id);
   // A commit can be captured just before the point, and become durable after it.
   target.not_before_ms = point->time_ms - Policy::kMinute;
-  return target;
+  return Target(target);
 }
 
 }  // namespace sluice::backup

@@ -40,7 +40,7 @@ class Moment {
 };
 
 /// For a restore of only this database to `time_ms`. It also gets the uploads between that time's restore
-/// point and the next one.
-Target target_of_one(const History& history, const std::string& database, std::int64_t time_ms);
+/// point and the next one. Fails like History::find().
+Result<Target> target_of_one(const History& history, const std::string& database, std::int64_t time_ms);
 
 }  // namespace sluice::backup

@@ -47,6 +47,7 @@ class RestoreRun final : Downloads {
     TRY_ASSIGN(root_, source_.find_root());
     scope_ = {root_.inventory, root_.path};
     TRY(choose_moment());
+    TRY_ASSIGN(own_target_, choose_own_target());
     const auto source = a_.mode == Mode::undo ? Source::everything : identify_source();
     if (source.has_error() && source.error().code == Errc::not_found && a_.if_replica_exists) {
       print_line("there is no backup at " + store_.url() + "; nothing was restored");
@@ -62,7 +63,7 @@ class RestoreRun final : Downloads {
     if (a_.mode != Mode::copy) return true;
     choose_destination(*source, output);
     if (*source != Source::database) return restore_scope(*source);
-    TRY(restore_one(own_archive(), own_target(), directory_, name_, std::nullopt,
+    TRY(restore_one(own_archive(), own_target_, directory_, name_, std::nullopt,
                     a_.if_replica_exists ? IfDeleted::skip : IfDeleted::restore_last_content));
     return true;
   }
@@ -102,12 +103,11 @@ class RestoreRun final : Downloads {
     return {};
   }
 
-  /// For a restore of only the URL's database.
-  backup::Target own_target() const {
-    if (!a_.txid.empty()) return Txid(parse_backup_txid(a_.txid).value_or(0));
-    if (a_.timestamp.empty()) return backup::Latest{};
-    return root_.path.empty() ? backup::AtTime{time_ms_}
-                              : backup::target_of_one(history_, root_.path, time_ms_);
+  Result<backup::Target> choose_own_target() const {
+    if (!a_.txid.empty()) return backup::Target(Txid(parse_backup_txid(a_.txid).value_or(0)));
+    if (a_.timestamp.empty()) return backup::Target(backup::Latest{});
+    if (root_.path.empty()) return backup::Target(backup::AtTime{time_ms_});
+    return backup::target_of_one(history_, root_.path, time_ms_);
   }
 
   /// Errc::not_found if the backup has nothing at the URL.
@@ -159,7 +159,7 @@ class RestoreRun final : Downloads {
   /// False if the URL's database had been deleted at the requested time, or did not exist yet.
   Result<bool> was_database() const {
     TRY_ASSIGN(const backup::PointOrReason found,
-               backup::RestorePlanner(own_archive(), own_target()).find_point());
+               backup::RestorePlanner(own_archive(), own_target_).find_point());
     if (found.point) return !found.point->is_deletion();
     return found.reason != Errc::position &&
            (moment_.has_error() || moment_->target_of(root_.path).has_value());
@@ -325,7 +325,7 @@ class RestoreRun final : Downloads {
 
   Result<WantedState> wanted_database() {
     TRY(storage::check_database_name(name_));
-    TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(own_archive(), own_target()).plan());
+    TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(own_archive(), own_target_).plan());
     const std::string time = format_utc(plan.point.timestamp_ms);
     if (plan.point.is_deletion() && !a_.point.empty())
       return make_error(Errc::not_found,
@@ -334,7 +334,7 @@ class RestoreRun final : Downloads {
                    ? fmt::format("{} was deleted at {}; restoring its last content", store_.url(), time)
                    : "using the state of " + time);
     WantedState wanted{WantedState::Extent::database};
-    add_database(name_, own_archive(), own_target(), plan.point, wanted);
+    add_database(name_, own_archive(), own_target_, plan.point, wanted);
     wanted.databases[name_].pos = {};  // so it is replaced in any case, because the disk may have damaged it
     return wanted;
   }
@@ -578,6 +578,7 @@ class RestoreRun final : Downloads {
   backup::Scope scope_;  ///< in root_
   std::int64_t time_ms_ = backup::kLatestTree;
   backup::History history_;
+  backup::Target own_target_;                         ///< for a restore of only the URL's database
   Result<backup::Moment> moment_ = backup::Moment();  ///< an error does not concern a restore of one database
   Result<void> files_read_;                           ///< into tree_
   bool has_taken_later_point_ = false;                ///< of a database, than it had selected

@@ -121,11 +121,11 @@ Result<backup::DatabasePoint> NodeBackup::replay_past(const std::string& name, s
           replayed = outcome.error();
     const auto inventory = replayed.has_value() ? backup::read_inventory(*stores[i]) : replayed.error();
     const auto history = inventory.has_value() ? backup::read_history(*stores[i]) : inventory.error();
-    replayed =
-        history.has_error()
-            ? history.error()
-            : backup::replay(backup::Archive(*stores[i], name, *inventory),
-                             {backup::target_of_one(*history, name, time_ms), 8, check_cancelled}, consumer);
+    const auto target =
+        history.has_value() ? backup::target_of_one(*history, name, time_ms) : history.error();
+    replayed = target.has_error() ? target.error()
+                                  : backup::replay(backup::Archive(*stores[i], name, *inventory),
+                                                   {*target, 8, check_cancelled}, consumer);
     if (replayed.has_value()) return replayed->point;
     if (!first) first = replayed.error();
   }

@@ -29,11 +29,13 @@ History history_of(std::initializer_list<std::pair<double, double>> points) {
   return history;
 }
 
+constexpr std::uint64_t kRefused = UINT64_MAX;
+
 /// The number of the point for a time, or 0. Both times are hours after kNoon.
 std::uint64_t number_at(const History& history, double wanted, double now) {
-  const RestorePoint* const point = history.find(kNoon + static_cast<std::int64_t>(wanted * kHour),
-                                                 kNoon + static_cast<std::int64_t>(now * kHour));
-  return point != nullptr ? point->number : 0;
+  const auto point = history.find(kNoon + static_cast<std::int64_t>(wanted * kHour),
+                                  kNoon + static_cast<std::int64_t>(now * kHour));
+  return point.has_error() ? kRefused : *point != nullptr ? (*point)->number : 0;
 }
 
 TEST(RestorePoints, TimeGivesTheLastPointUpToIt) {
@@ -48,11 +50,37 @@ TEST(RestorePoints, ClockThatWasBehindBringsNoLaterChangeIntoThePast) {
   const History history = history_of({{-48, 1}, {0, 1}, {1, 1}, {-22, 0.1}, {2.1, 1}});
   EXPECT_EQ(number_at(history, -21, 4), 1u) << "the server was off then";
   EXPECT_EQ(number_at(history, 0.5, 4), 2u);
-  EXPECT_EQ(number_at(history, 2.05, 4), 3u);
+  EXPECT_EQ(number_at(history, 1.9, 4), 3u);
+  EXPECT_EQ(number_at(history, 2.05, 4), 4u) << "the running time shows when it was made";
+  EXPECT_EQ(number_at(history, -21.95, 4), kRefused) << "two points claim that time";
   EXPECT_EQ(number_at(history, 3, 4), 5u);
   EXPECT_EQ(number_at(history, -22, 4), 4u) << "its own label still names it";
-  EXPECT_EQ(number_at(history_of({{0, 1}, {1, 1}, {-22, 10}, {12, 1}}), 0.5, 13), 1u)
+  EXPECT_EQ(number_at(history_of({{0, 1}, {1, 1}, {-22, 10}, {12, 1}}), 0.5, 13), kRefused)
       << "the wrong clock ran for longer";
+}
+
+TEST(RestorePoints, TimeGivesItsOwnStateOrIsRefusedAfterAClockWasSetBack) {
+  constexpr double kStep = 0.25;
+  for (const auto& [error, correct_points_after] :
+       {std::pair(-0.6, 8), {-3.1, 8}, {-3.1, 0}, {-300 * 24.0, 8}, {-300 * 24.0, 0}, {0.6, 8}, {30.0, 8}}) {
+    History history;
+    const int count = 44 + correct_points_after;
+    for (int i = 0; i < count; ++i) {
+      const double label = i * kStep + (i >= 40 && i < 44 ? error : 0);
+      history.add({.time_ms = kNoon + static_cast<std::int64_t>(label * kHour)},
+                  {{"a", {history.points.size() + 1, Version::State::present}}});
+      history.progress_ms += static_cast<std::int64_t>(kStep * kHour);
+    }
+    int refused = 0;
+    for (int i = 0; i < count; ++i) {
+      const std::uint64_t number = number_at(history, (i + 0.3) * kStep, count * kStep);
+      refused += number == kRefused ? 1 : 0;
+      if (number == kRefused) continue;
+      EXPECT_EQ(number, static_cast<std::uint64_t>(i + 1))
+          << "with a clock that was off by " << error << " hours";
+    }
+    EXPECT_LE(refused, 8) << error;
+  }
 }
 
 TEST(RestorePoints, ClockThatWasAheadHidesNothing) {
@@ -202,7 +230,8 @@ class BackupYear : public ::testing::Test {
     const History history = read_history(store_).value();
     for (std::int64_t wanted = records_.begin()->second.true_ms; wanted < clock_.true_ms();
          wanted += 7 * kHour + 1) {
-      const RestorePoint* const point = history.find(wanted, clock_.true_ms());
+      const RestorePoint* const point =
+          value_or(history.find(wanted, clock_.true_ms()), nullptr, "it is refused");
       if (point == nullptr) continue;
       ASSERT_LE(std::prev(records_.upper_bound(point->number))->second.true_ms, wanted)
           << format("%F %T", wanted);

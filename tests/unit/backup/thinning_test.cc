@@ -49,7 +49,7 @@ class BackupThinning : public ::testing::Test {
     const History history = node_.history().get();
     for (std::int64_t wanted = began_ms_ + kThinnedIntervalMs; wanted < began_ms_ + 2 * kHourMs;
          wanted += 47'000) {
-      const RestorePoint& point = *history.find(wanted, clock_.wall_ms());
+      const RestorePoint& point = *history.find(wanted, clock_.wall_ms()).value();
       EXPECT_GE(point.time_ms, wanted - kThinnedIntervalMs - 10'000);
       ImageConsumer consumer;
       ASSERT_TRUE(
