@@ -15,6 +15,7 @@ namespace {
 
 Message set_backup_urls(Config& c, const std::string& v) {
   c.backup.locations.clear();
+  c.backup.urls = v;
   c.backup.first_url = v.substr(0, v.find('\n'));
   std::istringstream lines(v);
   for (std::string url; std::getline(lines, url);) {

@@ -13,7 +13,8 @@ struct ConfigKey;
 
 struct BackupConfig {
   std::vector<backup::Location> locations;
-  std::string first_url;  ///< as it was given
+  std::string urls;       ///< as they were given, one on each line
+  std::string first_url;  ///< the first of them
   std::optional<backup::Location> restore_from;
   std::optional<std::int64_t> restore_time_ms;  ///< for restore_from; nullopt: the latest state
   bool restores_unencrypted = false;            ///< restore_from is read without the key

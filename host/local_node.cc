@@ -30,7 +30,7 @@ void visit_fields(LocalNode& node, auto visit) {
   const auto visit_all = [&visit](auto&... field) { (visit(field), ...); };
   visit_all(node.url, node.advertised_url, files.token, files.token_text, files.tls_authority,
             files.tls_certificate, files.tls_key, files.is_tls_optional, node.name, node.mountpoint,
-            node.backup_url, node.backup_key_file, node.credentials_file, node.is_volume);
+            node.backup_urls, node.backup_key_file, node.credentials_file, node.is_volume);
 }
 
 void read_field(std::istream& in, std::string& text) {
@@ -80,7 +80,7 @@ Result<LocalNode> describe_node(const Config& config) {
                    config.secrets,
                    config.name,
                    value_or(canonical_path(config.mountpoint), config.mountpoint, "it may not exist yet"),
-                   config.backup.first_url,
+                   config.backup.urls,
                    config.backup.key_file,
                    config.backup.credentials_file,
                    "",

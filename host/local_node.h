@@ -19,8 +19,8 @@ struct LocalNode {
   SecretFiles secrets;
   // Each of these may be empty.
   std::string name{};
-  std::string mountpoint{};  ///< without symbolic links
-  std::string backup_url{};
+  std::string mountpoint{};   ///< without symbolic links
+  std::string backup_urls{};  ///< one on each line
   std::string backup_key_file{};
   std::string credentials_file{};
   std::string config_error{};  ///< of an installed instance; `url` is empty if it is not running either

@@ -17,6 +17,15 @@
 namespace sluice::host {
 namespace {
 
+/// Keeps them if no other store is left.
+void drop_failing_stores(std::vector<BackupOutcome>& outcomes) {
+  std::set<std::string> failing;
+  for (const BackupOutcome& outcome : outcomes)
+    if (!outcome.error.empty()) failing.insert(outcome.url);
+  const auto fails = [&failing](const BackupOutcome& outcome) { return failing.contains(outcome.url); };
+  if (!std::ranges::all_of(outcomes, fails)) std::erase_if(outcomes, fails);
+}
+
 class HttpNodeApi final : public NodeApi {
  public:
   explicit HttpNodeApi(ApiClient client) : client_(std::move(client)) {}
@@ -51,15 +60,16 @@ class HttpNodeApi final : public NodeApi {
     return decode_contents(reply.body);
   }
 
-  Result<std::string> save(const std::string& database, Limit limit) override {
+  Result<std::string> save(const std::string& database, Limit limit, Stores stores) override {
     ApiClientOptions options = client_.options();
     if (limit) options.answer_timeout_ms = static_cast<int>(limit->count());
     const MonotonicTime began = monotonic_now();
-    const auto outcomes = post_backup_action(ApiClient(std::move(options)), "sync", database, true);
+    auto outcomes = post_backup_action(ApiClient(std::move(options)), "sync", database, true);
     if (outcomes.has_error() && limit && monotonic_now() - began >= *limit)
       return make_error(Errc::deadline, "the upload takes too long");
     if (outcomes.has_error() && outcomes.error().code == Errc::not_found) return std::string();
     TRY(outcomes);
+    if (stores == Stores::any) drop_failing_stores(*outcomes);
     TRY(check_outcomes(*outcomes));
     std::string time;
     for (const BackupOutcome& outcome : *outcomes)

@@ -39,9 +39,11 @@ class NodeApi {
   /// With `verifies`, the node reads all data, and does not vouch for what its disk has damaged.
   virtual Result<NodeContents> contents(bool verifies) = 0;
 
+  /// Which of the node's stores must take an upload.
+  enum class Stores { all, any };
   /// Uploads the present state of `database`, or of everything if that is empty, and keeps it for the
   /// continuous period. Returns its time in RFC 3339, or an empty string if there is nothing to keep.
-  virtual Result<std::string> save(const std::string& database, Limit limit) = 0;
+  virtual Result<std::string> save(const std::string& database, Limit limit, Stores stores) = 0;
   /// Uploads and verifies the backup. Returns false if it is empty, or if the node has none.
   virtual Result<bool> verify_backup() = 0;
   /// Makes the node's coming stop wait only a moment for the backup.

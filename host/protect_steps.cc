@@ -216,7 +216,7 @@ Result<void> ProtectSteps::write_configuration() {
 // The data stays on this disk, so a failed upload does not stop `unprotect`.
 Result<void> ProtectSteps::upload() {
   const auto node = machine_.connect(instance_);
-  const auto saved = node.has_value() ? (*node)->save("", std::nullopt) : node.error();
+  const auto saved = node.has_value() ? (*node)->save("", std::nullopt, NodeApi::Stores::all) : node.error();
   if (saved.has_error()) print_error("warning: " + saved.error().message);
   return {};
 }

@@ -2,8 +2,10 @@
 
 #include <csignal>
 #include <filesystem>
+#include <sstream>
 
 #include "backup/archive/heartbeat.h"
+#include "backup/archive/history.h"
 #include "backup/archive/named_points.h"
 #include "backup/archive/unknown_objects.h"
 #include "backup/restore/selection.h"
@@ -25,6 +27,35 @@ bool is_no_backup_directory(const Error& error) {
          (error.sys_errno == 0 || error.sys_errno == ENOENT || error.sys_errno == ENOTDIR);
 }
 
+Result<std::int64_t> last_point_ms(const backup::Location& location, const std::string& key_file) {
+  constexpr int kAttempts = 2;
+  TRY_ASSIGN(const auto store, backup::open_store(location, kAttempts, backup::read_key_file(key_file)));
+  TRY_ASSIGN(const backup::History history, backup::read_history(*store));
+  if (history.points.empty()) return make_error(Errc::not_found, "it has no restore point");
+  if (!history.damage.empty()) return make_error(Errc::corrupt, history.damage);
+  return history.points.back().time_ms;
+}
+
+/// The store with the latest restore point, because one that takes no writes may still answer. If none has a
+/// point, the first one, whose use then gives the error.
+Result<backup::Location> choose_store(const std::string& urls, const std::string& key_file) {
+  std::vector<backup::Location> locations;
+  std::istringstream lines(urls);
+  for (std::string url; std::getline(lines, url);) {
+    TRY_ASSIGN(locations.emplace_back(), backup::Location::parse(url));
+  }
+  if (locations.size() == 1) return locations.front();
+  std::string failures;
+  std::optional<std::pair<std::int64_t, backup::Location>> latest;
+  for (const backup::Location& location : locations) {
+    const Result<std::int64_t> time_ms = last_point_ms(location, key_file);
+    if (time_ms.has_error()) failures += fmt::format("{}: {}; ", location.url(), time_ms.error().message);
+    if (time_ms.has_value() && (!latest || *time_ms > latest->first)) latest.emplace(*time_ms, location);
+  }
+  if (latest && !failures.empty()) print_error(failures + "using " + latest->second.url() + " instead");
+  return latest ? latest->second : locations.front();
+}
+
 }  // namespace
 
 backup::Location BackupSource::location() const {
@@ -43,18 +74,19 @@ Result<BackupSource> find_backup_source(NodeArguments& node, const std::string& 
   }
   if (source.starts_with('/') && node.instance.empty()) node.instance = source;
   TRY_ASSIGN(const auto local, find_local_node(node.url, node.instance));
-  if (!local || local->backup_url.empty() || (!node.url.empty() && !local->has_url(node.url)))
+  if (!local || local->backup_urls.empty() || (!node.url.empty() && !local->has_url(node.url)))
     return make_error(
         Errc::invalid_argument,
         "no node on this machine has a backup; run the command as its user, or give the backup's "
         "URL, such as s3://BUCKET/PREFIX or file:///DIRECTORY");
   TRY(use_credentials_file(local->credentials_file));
-  TRY_ASSIGN(backup::Location location, backup::Location::parse(local->backup_url));
   // A relative path starts at the working directory if that is in the mount, and otherwise at the mount.
   auto path = source.empty() ? std::optional(source) : local->path_in_mount(source);
   if (!path) path = local->path_in_mount(std::filesystem::path(local->mountpoint) / source);
   if (!path) return make_error(Errc::invalid_argument, source + " is not in " + local->mountpoint);
-  return BackupSource{std::move(location), key_file.empty() ? local->backup_key_file : key_file, path};
+  const std::string& keys = key_file.empty() ? local->backup_key_file : key_file;
+  TRY_ASSIGN(backup::Location location, choose_store(local->backup_urls, keys));
+  return BackupSource{std::move(location), keys, path};
 }
 
 Result<std::unique_ptr<InterruptibleStore>> InterruptibleStore::open(const BackupSource& source) {

@@ -199,7 +199,7 @@ class InPlaceRestore {
 
   Result<std::string> save(NodeApi::Limit limit) {
     return node_.save(wanted_.extent == WantedState::Extent::database ? wanted_.databases.begin()->first : "",
-                      limit);
+                      limit, NodeApi::Stores::any);
   }
 
   Result<void> stop_with_all_staged() {

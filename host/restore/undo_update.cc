@@ -37,7 +37,7 @@ Result<void> undo(const UndoTarget& target, InPlaceOptions::AroundStop around_st
 /// The bucket may not have the last update yet, so this uploads first.
 Result<backup::History> read_current_history(const UndoTarget& target) {
   TRY_ASSIGN(const ApiClient primary, primary_client(target.arguments));
-  TRY(connect_node(primary)->save("", std::nullopt));
+  TRY(connect_node(primary)->save("", std::nullopt, NodeApi::Stores::any));
   TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(target.origin.key_file));
   TRY_ASSIGN(const auto store, backup::open_store(target.origin.root, kCommandAttempts, keys));
   return backup::read_history(*store);

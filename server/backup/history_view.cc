@@ -262,9 +262,12 @@ Result<void> HistoryView::list_in(backup::ObjectStore& store, std::int64_t time_
 }
 
 Result<std::map<std::string, std::int64_t>> HistoryView::points() {
-  backup::ObjectStore& store = *stores_.front();
-  TRY_ASSIGN(const backup::History history,
-             unless_down(store, [&store] { return backup::read_history(store); }));
+  Result<backup::History> read = backup::History();
+  for (const auto& store : stores_) {
+    read = unless_down(*store, [&store] { return backup::read_history(*store); });
+    if (read.has_value() && !read->points.empty()) break;
+  }
+  TRY_ASSIGN(const backup::History history, std::move(read));
   std::map<std::string, std::int64_t> times;
   for (const backup::RestorePoint& point : history.points)
     if (!point.name.empty() || point.number < history.oldest_continuous().number)

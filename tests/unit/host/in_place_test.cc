@@ -100,7 +100,7 @@ class ModelNode final : public NodeApi, public Downloads {
     TRY(faults.at("contents"));
     return scan(mount);
   }
-  Result<std::string> save(const std::string&, Limit limit) override {
+  Result<std::string> save(const std::string&, Limit limit, Stores) override {
     EXPECT_TRUE(application_runs || limit || was_interrupted) << "the application waits for the bucket";
     TRY(faults.at("save"));
     return std::string("now");

@@ -98,10 +98,10 @@ class ModelMachine final : public Machine, public Systemd {
       return m_.service_runs ? Result<void>() : make_error(Errc::io, "the application is failing");
     }
     Result<bool> verify_backup() override {
-      TRY(save("", {}));
+      TRY(save("", {}, Stores::all));
       return true;
     }
-    Result<std::string> save(const std::string&, Limit) override {
+    Result<std::string> save(const std::string&, Limit, Stores) override {
       TRY(m_.faults.at("save"));
       m_.backup = content_of(m_.instance.data_dir() + "/fs/data");
       return std::string();
