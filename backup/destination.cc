@@ -376,21 +376,27 @@ bool Destination::is_or_continues(const DatabasePoint& point, const DatabasePoin
   return is_own && point.txid > uploaded.txid;
 }
 
-/// The databases among `names` whose backup is restorable and ends where their uploader expects. Those
-/// uploaders need not list it themselves, which would delay their uploads.
-std::set<std::string> Destination::find_intact(const std::vector<std::string>& names,
+/// The databases whose backup is restorable in `listed`, and ends where their uploader expects. Those
+/// uploaders need not list it themselves, which would delay their uploads. `heads` are from before the
+/// listing.
+std::set<std::string> Destination::find_intact(ObjectStore& listed, const Heads& heads,
+                                               const std::vector<std::string>& names,
                                                const Cancelled& cancelled) {
   Mutex mutex{"Destination.intact"};
   std::set<std::string> intact;
   const Result<void> done = for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
-    const auto uploaded = uploads_.head(names[i]);
-    if (!uploaded || !uploads_.has_succeeded(names[i]) || cancelled()) return {};
-    const Archive archive(*remote_, names[i]);
+    const auto uploaded = heads.find(names[i]);
+    if (uploaded == heads.end() || !uploads_.has_succeeded(names[i]) || cancelled()) return {};
+    const Archive archive(listed, names[i]);
     TRY_ASSIGN(const Catalog catalog, archive.list());
-    if (catalog.plan(catalog.head()).empty()) return {};
-    TRY_ASSIGN(const DatabasePoint last, archive.read_point(*catalog.objects().rbegin()));
+    if (catalog.empty() || (!uploaded->second.is_deletion() && catalog.plan(catalog.head()).empty()))
+      return {};
+    if (catalog.head() != uploaded->second.txid) {
+      TRY_ASSIGN(const DatabasePoint last, archive.read_point(*catalog.objects().rbegin()));
+      if (!is_or_continues(last, uploaded->second)) return {};
+    }
     MutexLock lock(mutex);
-    if (is_or_continues(last, *uploaded)) intact.insert(names[i]);
+    intact.insert(names[i]);
     return {};
   });
   ignore_error(done, "the uploaders check the remaining names, and report the cause");
@@ -409,14 +415,21 @@ Destination::Outcomes Destination::upload_now(const std::string& name, const Upl
   Outcomes outcomes;
   std::optional<Error> outage;
   std::set<std::string> requested;
-  const std::set<std::string> intact =
-      request.check && !request.take_over ? find_intact(names_of(name), cancelled) : std::set<std::string>();
+  const Heads heads = uploads_.heads();
+  Result<std::unique_ptr<ListedStore>> listing = nullptr;
+  if (name.empty() && request.check) listing = ListedStore::of(*remote_);
+  ObjectStore& listed = listing.has_value() && *listing != nullptr ? **listing : *remote_;
+  const std::set<std::string> intact = request.check && !request.take_over
+                                           ? find_intact(listed, heads, names_of(name), cancelled)
+                                           : std::set<std::string>();
+  // The restore point of everything is pinned instead, which costs no request for an idle database.
+  const UploadRequest unchecked{.pin = request.pin && !name.empty()};
+  const UploadRequest checked{unchecked.pin, request.check, request.snapshot, request.take_over};
   const auto upload_new_databases = [&] {
     std::map<std::string, std::uint64_t> tickets;
     for (const std::string& one : names_of(name))
       if (requested.insert(one).second)
-        tickets[one] =
-            uploads_.request(one, intact.contains(one) ? UploadRequest{.pin = request.pin} : request);
+        tickets[one] = uploads_.request(one, intact.contains(one) ? unchecked : checked);
     for (const auto& [one, ticket] : tickets) {
       const auto head = uploads_.await(one, ticket, [&] { return outage || cancelled_ || cancelled(); });
       if (head.has_value() && *head) outcomes.emplace(one, **head);
@@ -441,7 +454,7 @@ Destination::Outcomes Destination::upload_now(const std::string& name, const Upl
   if (saved.has_error()) outcomes.insert_or_assign("", saved.error());
   if (!request.check || cancelled()) return outcomes;
   // An upload of the previous primary can arrive after the search at the start of the term.
-  const auto stored = find_archives(*remote_);
+  const auto stored = find_archives(listed);
   auto absent = stored.has_value() ? delete_lost(*stored, request.take_over) : stored.error();
   if (absent.has_value()) outcomes.merge(*absent);
   if (absent.has_error() && absent.error().code != Errc::not_found) outcomes.emplace("", absent.error());

@@ -11,6 +11,7 @@
 #include "backup/maintenance/maintainer.h"
 #include "backup/maintenance/tree_maintainer.h"
 #include "backup/maintenance/verification.h"
+#include "backup/store/listed_store.h"
 #include "backup/upload/heartbeat_writer.h"
 #include "backup/upload/tree_uploader.h"
 #include "backup/upload_queue.h"
@@ -125,7 +126,8 @@ class Destination {
   };
 
   Outcomes upload_now(const std::string& name, const UploadRequest& request, const Cancelled& cancelled);
-  std::set<std::string> find_intact(const std::vector<std::string>& names, const Cancelled& cancelled);
+  std::set<std::string> find_intact(ObjectStore& listed, const Heads& heads,
+                                    const std::vector<std::string>& names, const Cancelled& cancelled);
   bool is_or_continues(const DatabasePoint& point, const DatabasePoint& uploaded) const;
   std::map<std::string, std::string> find_unreplicated() const;
   std::vector<std::string> names_of(const std::string& name) const;
@@ -228,8 +230,12 @@ class Destination {
   std::atomic<unsigned> absent_retries_{0};
   std::atomic<unsigned> verify_retries_{0};
 
-  HistoryKeeper history_{*remote_, policy_, local_.clock(), *lineage_,
-                         [this] { return tree_.uploaded_end() < ahead_of_files_ || large_writes_ != 0; }};
+  HistoryKeeper history_{*remote_,
+                         policy_,
+                         local_.clock(),
+                         *lineage_,
+                         [this] { return tree_.uploaded_end() < ahead_of_files_ || large_writes_ != 0; },
+                         [this] { return uploads_.heads(); }};
   PointRecorder recorder_{local_, context_, std::bind_front(&Destination::add_point, this)};
   std::atomic<std::uint64_t> captures_begun_{0};
   std::atomic<std::uint64_t> captures_ended_{0};

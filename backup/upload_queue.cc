@@ -189,8 +189,8 @@ std::optional<DatabasePoint> UploadQueue::head(const std::string& name) const {
   return entry != entries_.end() ? entry->second.head : std::nullopt;
 }
 
-std::map<std::string, DatabasePoint> UploadQueue::heads() const {
-  std::map<std::string, DatabasePoint> all;
+Heads UploadQueue::heads() const {
+  Heads all;
   MutexLock lock(mutex_);
   for (const auto& [name, entry] : entries_)
     if (entry.head) all.emplace(name, *entry.head);

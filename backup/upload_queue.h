@@ -63,7 +63,7 @@ class UploadQueue {
   /// The latest restore point as of the last successful upload: of `name`, and of all databases that have
   /// one.
   std::optional<DatabasePoint> head(const std::string& name) const EXCLUDES(mutex_);
-  std::map<std::string, DatabasePoint> heads() const EXCLUDES(mutex_);
+  Heads heads() const EXCLUDES(mutex_);
 
   Scheduler& scheduler() { return scheduler_; }
 

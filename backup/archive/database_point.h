@@ -2,7 +2,9 @@
 // (docs/internals/formats.md).
 #pragma once
 
+#include <map>
 #include <optional>
+#include <string>
 
 #include "storage/lineage.h"
 #include "storage/ltx/format.h"
@@ -63,5 +65,8 @@ struct DatabasePoint {
   bool is_loss() const { return is_deletion() && origin->log_txid == Txid(1); }
   std::uint64_t size_bytes() const { return std::uint64_t{page_size} * pages; }
 };
+
+/// The last upload of each database, by its name.
+using Heads = std::map<std::string, DatabasePoint>;
 
 }  // namespace sluice::backup

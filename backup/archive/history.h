@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "backup/archive/application_version.h"
+#include "backup/archive/database_point.h"
 #include "backup/archive/policy.h"
 #include "backup/store/object_store.h"
 
@@ -98,8 +99,10 @@ struct History {
   std::string damage{};
   std::vector<RestorePoint> points{};     ///< in their order
   std::map<std::string, Track> tracks{};  ///< by the names of Versions
-  ApplicationVersion application{};       ///< at the last point
-  std::vector<Update> updates{};          ///< the last three, the oldest first
+  /// Describes the last version of most databases, so that a reader needs no request for an idle one.
+  Heads heads{};
+  ApplicationVersion application{};  ///< at the last point
+  std::vector<Update> updates{};     ///< the last three, the oldest first
 
   /// Appends a point with the state `all`, and sets its number. Does nothing if the last point is
   /// the same, or if `all` has an older version than that point. Returns true if it has appended.

@@ -60,6 +60,12 @@ std::string encode_history(const History& from, std::uint64_t first) {
     if (track.rbegin()->first < first) continue;
     history::Track& one = *to.add_tracks();
     one.set_name(name);
+    if (const auto head = from.heads.find(name);
+        head != from.heads.end() && head->second.txid.value() == track.rbegin()->second.id) {
+      std::array<std::byte, ltx::kHeaderSize> header{};
+      ltx::write_header(head->second.to_header(Txid(1)), header);
+      one.set_head(std::string(as_text(header)));
+    }
     for (auto version = track.lower_bound(first); version != track.end(); ++version) {
       one.add_first_points(version->first);
       one.add_ids(version->second.id);
@@ -111,6 +117,10 @@ bool decode_history(std::string_view bytes, History& to) {
     History::Track& track = to.tracks[one.name()];
     for (int i = 0; i < one.ids_size(); ++i)
       track[one.first_points(i)] = {one.ids(i), static_cast<Version::State>(one.states(i))};
+    if (one.head().size() != ltx::kHeaderSize) continue;
+    const auto header = ltx::parse_header(as_bytes(one.head()), ltx::Dialect::backup);
+    const auto head = header.has_value() ? DatabasePoint::from_header(*header) : header.error();
+    if (head.has_value()) to.heads.insert_or_assign(one.name(), *head);  // otherwise its object is read
   }
   return true;
 }

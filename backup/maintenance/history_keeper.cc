@@ -101,6 +101,7 @@ Result<void> HistoryKeeper::write(std::optional<FunctionRef<Result<void>(History
   next.every_upload_ms = policy_.level0_retention_ms;
   next.interval_ms = policy_.compaction_intervals_ms[0];
   next.every_interval_ms = policy_.level1_retention_ms;
+  next.heads = heads_();
   if (!has_large_upload_()) next.has_unfinished_upload = false;
   if (edit) TRY((*edit)(next));
   next.thin_out();

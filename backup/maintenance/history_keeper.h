@@ -15,13 +15,15 @@ namespace sluice::backup {
 class HistoryKeeper {
  public:
   /// The references outlive it. `has_large_upload` tells whether History::has_unfinished_upload still holds.
+  /// `heads` does not block on the store.
   HistoryKeeper(ObjectStore& remote, const Policy& policy, Clock& clock, const storage::Lineage& lineage,
-                std::function<bool()> has_large_upload)
+                std::function<bool()> has_large_upload, std::function<Heads()> heads)
       : remote_(remote),
         policy_(policy),
         clock_(clock),
         lineage_(lineage),
-        has_large_upload_(std::move(has_large_upload)) {}
+        has_large_upload_(std::move(has_large_upload)),
+        heads_(std::move(heads)) {}
 
   /// Must succeed before the term's first upload. `has_older_objects`: the backup is not new. Blocks.
   Result<void> load(bool has_older_objects) EXCLUDES(write_mutex_, mutex_);
@@ -59,6 +61,7 @@ class HistoryKeeper {
   Clock& clock_;
   const storage::Lineage& lineage_;
   const std::function<bool()> has_large_upload_;
+  const std::function<Heads()> heads_;
 
   Mutex write_mutex_{"HistoryKeeper.write"};  ///< held during requests
   HistoryPlace place_ GUARDED_BY(write_mutex_);

@@ -39,8 +39,14 @@ Result<Selection> Moment::select(ObjectStore& store, const Scope& scope) const {
   if (!versions_) return select_points(store, *target_of(""), scope);
   Selection selection;
   std::vector<std::string> names;
-  for (const auto& [name, version] : *versions_)
-    if (!name.empty() && scope.contains(name)) selection[names.emplace_back(name)];
+  for (const auto& [name, version] : *versions_) {
+    if (name.empty() || !scope.contains(name)) continue;
+    const auto head = heads_.find(name);
+    if (head != heads_.end() && version == Version{head->second.txid.value(), Version::State::present})
+      selection[name] = head->second;
+    else
+      selection[names.emplace_back(name)];
+  }
   TRY(for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
     const auto target = target_of(names[i]);
     if (target.has_error()) return {};  // the caller gets that error from target_of() too

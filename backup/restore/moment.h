@@ -14,7 +14,7 @@ class Moment {
   /// The latest upload of each database and of the files.
   Moment() = default;
   Moment(const History& history, const RestorePoint& point)
-      : time_ms_(point.time_ms), versions_(history.versions_at(point)) {}
+      : time_ms_(point.time_ms), versions_(history.versions_at(point)), heads_(history.heads) {}
   /// The restore point for `time_ms`. In a backup of an older version, which has none, each database and the
   /// files have their own last upload up to that time. Errc::position if the backup begins later.
   /// Errc::corrupt if the list of points is damaged, and may have lost that one.
@@ -37,6 +37,7 @@ class Moment {
  private:
   std::int64_t time_ms_ = kLatestTree;
   std::optional<Versions> versions_;
+  Heads heads_;
 };
 
 /// For a restore of only this database to `time_ms`. It also gets the uploads between that time's restore

@@ -212,7 +212,7 @@ class RestoreRun final : Downloads {
     backup::Selection selection;
     TRY(moment_);
     if (source != Source::file) {
-      if (source == Source::everything) TRY(refuse_unknown_objects());
+      if (source == Source::everything && !moment_->is_restore_point()) TRY(refuse_unknown_objects());
       explain_moment();
       TRY_ASSIGN(selection, moment_->select(*root_.store, scope_));
     }

@@ -43,7 +43,7 @@ struct SimulatedTerm {
   const RenameIndex renames{local};
   const UploadContext context{
       policy, lineage, renames, local.clock(), {local.tmp_dir(), [] { return false; }, false}, {}};
-  HistoryKeeper keeper{store, policy, local.clock(), lineage, [] { return false; }};
+  HistoryKeeper keeper{store, policy, local.clock(), lineage, [] { return false; }, [] { return Heads(); }};
   PointRecorder recorder{local, context,
                          [this](std::int64_t time_ms, const Versions& all, const VersionRecord& application) {
                            keeper.add(time_ms, all, application);
