@@ -15,7 +15,7 @@ namespace {
 using std::chrono::milliseconds;
 
 constexpr std::size_t kMaintenanceThreads = 2;
-constexpr std::size_t kChoreThreads = 11;  ///< one for each chore, so that none delays another
+constexpr std::size_t kChoreThreads = 12;  ///< one for each chore, so that none delays another
 constexpr auto kPrepareRetry = milliseconds(500);
 constexpr auto kChoreRetry = std::chrono::seconds(5);
 /// Leaves time for the new snapshot before maintenance meets the same damage again.
@@ -113,7 +113,7 @@ void Destination::start() {
   for (const auto& database : local_.list()) changed(database->name());
   for (const std::string& name : initial_databases_) uploads_.request(name, {});
   heartbeats_.set_barrier(start_of_term());
-  for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify})
+  for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify, Chore::survey})
     schedule(chore, Duration::zero());
   schedule(Chore::heartbeat, milliseconds(std::min<std::int64_t>(policy_.upload_interval_ms, 1000)));
 }
@@ -157,12 +157,17 @@ Duration Destination::tree_delay() const {
   return milliseconds(waiters_ != nullptr ? kAwaitedRetryMs : policy_.upload_interval_ms);
 }
 
+bool Destination::has_uploaded_backlog() const {
+  return (tree_.has_uploaded() || local_.manifest().file_count() == 0) &&
+         uploads_.has_uploaded(initial_databases_);
+}
+
 // The lag counts only from the start of this term, so it says nothing until the earlier changes are uploaded.
 std::string Destination::doubt() const {
-  const bool has_files = tree_.has_uploaded() || local_.manifest().file_count() == 0;
-  return has_files && uploads_.has_uploaded(initial_databases_)
-             ? heartbeats_.write_doubt()
-             : "the node is still uploading what the backup lacked when it became the primary";
+  if (!has_uploaded_backlog())
+    return "the node is still uploading what the backup lacked when it became the primary";
+  return has_surveyed_ ? heartbeats_.write_doubt()
+                       : "the node is still checking that the backup has all its objects";
 }
 
 void Destination::await_first_evidence() const {
@@ -314,6 +319,7 @@ Result<void> Destination::prepare() {
   const Result<bool> has_objects =
       prepared_.has_value() ? heartbeats_.begin(initial_databases_) : prepared_.error();
   prepared_ = has_objects.has_value() ? history_.load(*has_objects) : has_objects.error();
+  if (prepared_.has_value() && !*has_objects) has_surveyed_ = true;
   if (prepared_.has_value()) history_saved();
   prepare_again_ = deadline_in(kPrepareRetry);
   return prepared_;
@@ -659,16 +665,39 @@ void Destination::schedule(Chore chore, Duration delay) {
 }
 
 // A failed heartbeat loses no data, and the followers report it.
-// An idle node would otherwise take an emptied bucket for a backup until the next daily verification.
 void Destination::beat() {
-  if (heartbeats_.has_vanished()) {
-    board_.report(
-        StatusBoard::Work::verification, "",
-        make_error(Errc::corrupt, "objects have vanished from the store; checking and repairing it"));
-    schedule(Chore::verify_again, Duration::zero());
-  }
   const bool has_beaten = write_heartbeat(HeartbeatWriter::When::always).has_value();
   schedule(Chore::heartbeat, milliseconds(policy_.heartbeat_interval_ms() / (has_beaten ? 1 : 10)));
+}
+
+// On average it makes one request for each heartbeat. A verification repairs what it finds.
+Result<void> Destination::survey() {
+  constexpr std::size_t kObjectsPerRequest = 1000;
+  constexpr std::size_t kMostIntervals = 60;
+  const auto interval = milliseconds(policy_.heartbeat_interval_ms());
+  if (has_surveyed_ && monotonic_now() < started_at_ + interval / 2) {  // the backup is new
+    schedule(Chore::survey, interval);
+    return {};
+  }
+  if (!has_uploaded_backlog()) {
+    schedule(Chore::survey, std::clamp<Duration>((monotonic_now() - started_at_) / 10, milliseconds(20),
+                                                 std::chrono::seconds(1)));
+    return {};
+  }
+  Survey::Expected expected{uploads_.heads(), end_of_files().value_or(0), tree_.take_new_packs()};
+  std::erase_if(expected.databases, [this](const auto& head) { return !uploads_.has_succeeded(head.first); });
+  history_.inspect([&expected](const History& history) { expected.has_history = history.cluster != 0; });
+  const Result<std::size_t> objects = survey_.run(expected);
+  if (objects.has_error() && objects.error().code != Errc::corrupt) return objects.error();
+  if (objects.has_error()) {
+    board_.report(StatusBoard::Work::verification, "",
+                  make_error(Errc::corrupt, objects.error().message + "; checking and repairing it"));
+    schedule(Chore::verify_again, Duration::zero());
+  }
+  has_surveyed_ = true;
+  const std::size_t intervals = objects.has_value() ? *objects / kObjectsPerRequest + 1 : kMostIntervals / 6;
+  schedule(Chore::survey, interval * std::min(intervals, kMostIntervals));
+  return {};
 }
 
 Result<void> Destination::write_heartbeat(HeartbeatWriter::When when) {
@@ -723,9 +752,11 @@ void Destination::run_chore(Chore chore) {
            : chore == Chore::find_absent   ? find_absent()
            : chore == Chore::verify_again  ? verify_again()
            : chore == Chore::watch_writers ? watch_writers()
+           : chore == Chore::survey        ? survey()
                                            : verify_if_due();
   board_.report(chore == Chore::save_tree ? StatusBoard::Work::upload : StatusBoard::Work::maintenance,
                 chore == Chore::compact_tree   ? kTreeDirectory
+                : chore == Chore::survey       ? kInternalDirectory
                 : chore == Chore::save_history ? kInternalDirectory + "history/"
                                                : "",
                 done);

@@ -9,6 +9,7 @@
 #include "backup/archive/recovered_states.h"
 #include "backup/maintenance/history_keeper.h"
 #include "backup/maintenance/maintainer.h"
+#include "backup/maintenance/survey.h"
 #include "backup/maintenance/tree_maintainer.h"
 #include "backup/maintenance/verification.h"
 #include "backup/store/listed_store.h"
@@ -122,6 +123,7 @@ class Destination {
     verify,
     verify_again,
     watch_writers,
+    survey,
     heartbeat
   };
 
@@ -132,6 +134,7 @@ class Destination {
   std::map<std::string, std::string> find_unreplicated() const;
   std::vector<std::string> names_of(const std::string& name) const;
   std::int64_t oldest_report_ms() const;
+  bool has_uploaded_backlog() const;
   /// See BackupStatus::doubt.
   std::string doubt() const;
   Result<void> report_discarded(const std::string& name, const DatabasePoint& point);
@@ -166,6 +169,7 @@ class Destination {
   Needs needs_of(const std::string& name, std::uint64_t deletion);
   Result<void> read_copied_points();
   void beat();
+  Result<void> survey();
   Result<void> write_heartbeat(HeartbeatWriter::When when);
   HeartbeatWriter::Ends ends() const;
   std::optional<std::uint64_t> end_of_files() const;
@@ -270,6 +274,9 @@ class Destination {
   Mutex maintained_mutex_{"Destination.maintained"};
   std::map<std::string, Maintained> maintained_ GUARDED_BY(maintained_mutex_);  ///< never erased
 
+  Survey survey_{*remote_};  ///< used only by its chore
+  /// The objects from before this term have been found, or there are none.
+  std::atomic<bool> has_surveyed_{false};
   HeartbeatWriter heartbeats_{local_, *remote_, policy_, [this] { return ends(); }};
   UploadQueue uploads_;
   Scheduler maintenance_;

@@ -101,11 +101,4 @@ std::string HeartbeatWriter::write_doubt() const {
   return fmt::format("the store has taken no test write for {} s", age.count());
 }
 
-bool HeartbeatWriter::has_vanished() {
-  MutexLock writing(write_mutex_);
-  if (MutexLock lock(mutex_); !written_at_) return false;
-  const auto stored = read_heartbeat(remote_);
-  return stored.has_value() && !*stored;
-}
-
 }  // namespace sluice::backup

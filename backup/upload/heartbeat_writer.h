@@ -46,8 +46,6 @@ class HeartbeatWriter {
   Result<void> write(std::int64_t lag_ms, When when) EXCLUDES(write_mutex_, mutex_);
   /// See BackupStatus::write_doubt. Does not block.
   std::string write_doubt() const EXCLUDES(mutex_);
-  /// True if the store no longer has the heartbeat that this term has written. Takes one request.
-  bool has_vanished() EXCLUDES(write_mutex_, mutex_);
 
  private:
   bool is_still_held(const std::string& name) const;

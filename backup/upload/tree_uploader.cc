@@ -307,6 +307,11 @@ Result<void> TreeUploader::begin_generation(std::uint64_t generation, TreeOrigin
 // I15. Merges free indexes, so a successful write does not prove that the point is the last one. A
 // successor's first point is pinned, and keeps its index until it expires. A listing is therefore needed only
 // after this uploader's own first point, and after a long pause.
+std::set<PackId> TreeUploader::take_new_packs() {
+  MutexLock lock(progress_mutex_);
+  return std::exchange(new_packs_, {});
+}
+
 Result<void> TreeUploader::append(Points& changes) {
   Point& point = changes.points.front();
   point.is_pinned = written_ != head_.identity();
@@ -318,6 +323,9 @@ Result<void> TreeUploader::append(Points& changes) {
     TRY_ASSIGN(const PointObjects later, list_points(remote_, head_.generation, index + 1));
     if (!later.empty()) return make_error(Errc::exists, "another node has continued " + remote_.url());
   }
+  for (MutexLock lock(progress_mutex_); const auto& [path, content] : point.contents)
+    for (const Extent& extent : content.extents)
+      if (extent.pack != PackId() && !changes.packs.contains(extent.pack)) new_packs_.insert(extent.pack);
   for (auto& [path, content] : point.contents) content = {};  // head_ keeps only the digests
   head_.apply(point);
   written_ = head_.identity();

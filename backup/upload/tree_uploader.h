@@ -51,6 +51,8 @@ class TreeUploader {
   bool has_foreign_head() const { return has_foreign_head_; }
   /// True if the backup has a later point than the last upload() has found.
   Result<bool> has_been_continued() EXCLUDES(mutex_);
+  /// The packs that its points have added since the last call.
+  std::set<PackId> take_new_packs() EXCLUDES(progress_mutex_);
   /// True once an upload() has succeeded.
   bool has_uploaded() const { return has_uploaded_; }
   /// The time of the oldest change that is not uploaded, or 0.
@@ -106,6 +108,7 @@ class TreeUploader {
   std::atomic<bool> has_foreign_head_{false};
   mutable Mutex progress_mutex_{"TreeUploader.progress"};
   std::optional<Progress> progress_ GUARDED_BY(progress_mutex_);
+  std::set<PackId> new_packs_ GUARDED_BY(progress_mutex_);
   mutable Mutex mutex_{"TreeUploader"};  ///< held during the requests of an upload
   /// Its `contents` only tell which digests are stored, because a snapshot can move the bytes at any time.
   Tree head_ GUARDED_BY(mutex_);
