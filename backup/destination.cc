@@ -44,6 +44,7 @@ Result<DatabasePoint> repeat_point(const Archive& archive, DatabasePoint previou
   previous.txid = previous.txid.next();
   previous.timestamp_ms = time_ms;
   previous.origin->kind = kind;
+  previous.origin->mark = 0;
   TRY(archive.write(0, previous.txid, previous, [](ltx::Encoder&) { return Result<void>(); }));
   return previous;
 }
@@ -90,6 +91,7 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
                 [this](const std::string& name) {
                   if (!heartbeats_.lists(name)) schedule(Chore::heartbeat, short_delay());
                 },
+                [this](const std::string& name) { return history_.next_mark(name); },
                 [this] { return takes_writes(); }}),
       maintenance_("backup-merge", kMaintenanceThreads, [this](const std::string& name) { maintain(name); }),
       chores_("backup-chores", kChoreThreads,
@@ -182,6 +184,9 @@ BackupStatus Destination::status() const {
   if (const std::int64_t since_ms = tree_.waiting_since_ms();
       since_ms != 0 && local_.manifest().file_count() != 0)
     status.lag_ms = std::max(status.lag_ms, local_.clock().wall_ms() - since_ms);
+  // An upload counts once its point is stored.
+  if (const auto since = history_.unstored_since(); since && waiters_ == nullptr && has_own_uploads())
+    status.lag_ms = std::max(status.lag_ms, 1 + (local_.clock().now() - *since) / milliseconds(1));
   status.is_behind = status.lag_ms > kLongLagMs + 2 * policy_.upload_interval_ms;
   status.doubt = doubt();
   status.is_verification_overdue = policy_.verify_interval_ms != 0 &&

@@ -158,7 +158,9 @@ class Destination {
   void capture_recent_commits();
   void make_cut();
   void cut(std::optional<FunctionRef<storage::Manifest::Cursor()>> read_files);
-  void add_point(std::int64_t time_ms, const Versions& all, const VersionRecord& application);
+  void add_point(std::int64_t time_ms, const Versions& all, const VersionRecord& application,
+                 std::uint32_t mark);
+  void schedule_points();
   Result<std::int64_t> store_point(const UploadRequest& request, const Cancelled& cancelled);
   bool has_own_uploads() const;
   Result<void> save_history();
@@ -243,8 +245,9 @@ class Destination {
   PointRecorder recorder_{local_, context_, std::bind_front(&Destination::add_point, this)};
   std::atomic<std::uint64_t> captures_begun_{0};
   std::atomic<std::uint64_t> captures_ended_{0};
-  std::atomic<MonotonicTime> next_cut_{};      ///< the earliest time for it
-  std::atomic<MonotonicTime> next_history_{};  ///< the earliest time at which new points are stored
+  std::atomic<MonotonicTime> next_cut_{};  ///< the earliest time for it
+  std::atomic<MonotonicTime>
+      next_history_{};  ///< the earliest time at which points are listed that need no hurry
   /// Uploaded commits may need the manifest up to here.
   std::atomic<storage::Manifest::Cursor> ahead_of_files_{1};
   std::atomic<unsigned> large_writes_{0};  ///< that are running

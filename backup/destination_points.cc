@@ -8,7 +8,7 @@ namespace {
 
 using std::chrono::milliseconds;
 
-/// While points follow each other, one request stores those of this many uploads.
+/// While points follow each other, one request lists those of this many uploads.
 constexpr std::int64_t kPointsPerSave = 10;
 /// For how long the status reports lost points that have no name.
 constexpr std::int64_t kLossReportMs = 7 * Policy::kDay;
@@ -110,10 +110,17 @@ Result<void> Destination::store_settings(const std::string& key, ByteView conten
   return remote_->put(key, content, 0, IfExists::replace);
 }
 
-// The first point of each interval is stored at once, and the others with the next such point.
-void Destination::add_point(std::int64_t time_ms, const Versions& all, const VersionRecord& application) {
-  history_.add(time_ms, all, application);
-  if (history_.has_unsaved_points()) schedule(Chore::save_points, next_history_.load() - monotonic_now());
+void Destination::add_point(std::int64_t time_ms, const Versions& all, const VersionRecord& application,
+                            std::uint32_t mark) {
+  history_.add(time_ms, all, application, mark);
+  schedule_points();
+}
+
+// A point that its own upload has stored can wait for later ones. With waiters, each upload counts by itself.
+void Destination::schedule_points() {
+  const bool is_urgent = waiters_ == nullptr && history_.unstored_since();
+  if (history_.has_unsaved_points())
+    schedule(Chore::save_points, is_urgent ? Duration::zero() : next_history_.load() - monotonic_now());
 }
 
 /// Waits for a restore point with everything so far, stores it, and returns its time.
@@ -181,7 +188,7 @@ Result<void> Destination::save_history() {
   if (has_points)
     schedule(Chore::save_history,
              milliseconds(policy_.level0_retention_ms + policy_.compaction_intervals_ms[0]));
-  if (history_.has_unsaved_points()) schedule(Chore::save_points, next_history_.load() - monotonic_now());
+  schedule_points();
   return {};
 }
 

@@ -104,14 +104,18 @@ Result<std::optional<DatabasePoint>> UploadQueue::await(const std::string& name,
 /// Passes on the parts of `request` that the first upload needs, and clears those.
 Result<void> UploadQueue::upload_cuts(const std::string& name, UploadRequest& request) {
   for (const PointRecorder::Stop& stop : recorder_.stops(name)) {
-    const UploadRequest part{false, request.check, request.snapshot, request.take_over, stop.txid};
+    const std::uint32_t mark = recorder_.is_only_change(name, stop) ? hooks_.next_mark(name) : 0;
+    const UploadRequest part{false,     request.check, request.snapshot, request.take_over,
+                             stop.txid, mark,          stop.time_ms};
     TRY(upload(name, part, {}, stop.attributes));
     request.check = request.snapshot = false;
     Entry& entry = entry_of(name);
     MutexLock lock(entry.upload_mutex);
     const bool is_at_stop = entry.uploader && entry.uploader->uploaded() == stop.txid;
-    recorder_.reached(name, stop,
-                      is_at_stop ? std::optional(version_of(entry.uploader->head())) : std::nullopt);
+    const std::optional<DatabasePoint> head = is_at_stop ? entry.uploader->head() : std::nullopt;
+    const bool is_marked = mark != 0 && head && head->origin && head->origin->mark == mark;
+    recorder_.reached(name, stop, is_at_stop ? std::optional(version_of(head)) : std::nullopt,
+                      is_marked ? &*head : nullptr);
   }
   return {};
 }

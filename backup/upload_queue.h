@@ -29,6 +29,8 @@ class UploadQueue {
     std::function<void(const std::string& name)> needs_cut;
     /// Runs if an upload has failed, although the store answers.
     std::function<void(const std::string& name)> failed = [](const std::string&) {};
+    /// See HistoryKeeper::next_mark().
+    std::function<std::uint32_t(const std::string& name)> next_mark = [](const std::string&) { return 0u; };
     /// Tests whether the store takes a small write now. Blocks.
     std::function<bool()> takes_writes = [] { return true; };
   };

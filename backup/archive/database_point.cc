@@ -8,7 +8,7 @@ namespace sluice::backup {
 namespace {
 
 // Offsets in the header's reserved bytes.
-constexpr std::size_t kVersionAt = 0;  // one byte, followed by three unused ones
+constexpr std::size_t kVersionAt = 0;  // one byte, followed by the three of the mark
 constexpr std::size_t kModeAt = 4;     // with the kind above the permission bits
 constexpr std::size_t kHashAt = 6;
 constexpr std::size_t kEpochAt = 8;
@@ -49,7 +49,8 @@ Result<DatabasePoint> DatabasePoint::from_header(const ltx::Header& header) {
                         Checksum(load_be<std::uint64_t>(reserved + kChecksumAt)),
                         {header.wal_salt1, header.wal_salt2, kind_and_mode & 0777u,
                          DatabaseId(static_cast<std::uint32_t>(header.wal_size) & kMaxDatabaseId)},
-                        kind};
+                        kind,
+                        load_be<std::uint32_t>(reserved + kVersionAt) & 0xffffff};
   return point;
 }
 
@@ -69,6 +70,7 @@ ltx::Header DatabasePoint::to_header(Txid min_txid) const {
   header.wal_salt1 = origin->attributes.uid;
   header.wal_salt2 = origin->attributes.gid;
   std::byte* const reserved = header.reserved.data();
+  store_be(reserved + kVersionAt, origin->mark);
   reserved[kVersionAt] = kVersion;
   store_be(reserved + kModeAt, static_cast<std::uint16_t>(static_cast<unsigned>(origin->kind) << kKindShift |
                                                           (origin->attributes.mode & 0777u)));

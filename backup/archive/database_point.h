@@ -31,6 +31,11 @@ enum class PointKind : std::uint8_t {
   deletion,  ///< the database was deleted; the point has its last content, and compaction keeps it
 };
 
+/// Tells a restore point from its neighbours, in the three bytes that a header has left. Never 0.
+constexpr std::uint32_t mark_of_point(std::uint64_t number) {
+  return static_cast<std::uint32_t>(number % 0xffffff) + 1;
+}
+
 /// The fields that Sluice adds to Litestream's.
 struct Origin {
   static constexpr Epoch kHighestEpoch{UINT32_MAX};
@@ -42,6 +47,8 @@ struct Origin {
   Checksum checksum;           ///< of the point's pages
   Attributes attributes;
   PointKind kind = PointKind::change;
+  /// If not 0, the upload is a restore point by itself: the one with this mark_of_point().
+  std::uint32_t mark = 0;
 
   /// The part of its writer's lineage that the point records, for storage::compare().
   storage::Lineage lineage() const { return {cluster, {{epoch, epoch_id}}}; }

@@ -7,7 +7,7 @@
 
 #include "backup/archive/catalog.h"
 #include "base/check.h"
-#include "base/timestamp.h"
+#include "base/clock.h"
 
 namespace sluice::backup {
 namespace {

@@ -62,6 +62,8 @@ struct Needs {
   std::int64_t retention_ms = 0;                     ///< the continuous period; 0 if no object may be deleted
   std::map<std::uint64_t, std::int64_t> since_ms{};  ///< by version: the progress of its first point
   std::int64_t progress_ms = 0;                      ///< now
+  std::uint64_t unlisted =
+      UINT64_MAX;  ///< from this version on, readers may find the points only by their marks
 
   /// The progress since the backup has reached `version`; the highest value if no point has any version.
   std::int64_t age_ms(std::uint64_t version) const {
@@ -101,6 +103,8 @@ struct History {
   std::map<std::string, Track> tracks{};  ///< by the names of Versions
   /// Describes the last version of most databases, so that a reader needs no request for an idle one.
   Heads heads{};
+  /// Its next uploads may be restore points by themselves (Origin::mark). read_history() appends those.
+  std::string busy_database{};
   ApplicationVersion application{};  ///< at the last point
   std::vector<Update> updates{};     ///< the last three, the oldest first
 
@@ -128,8 +132,11 @@ struct History {
 
 /// Where a History is stored: a complete list, and an object with the points that have been added since.
 struct HistoryPlace {
-  std::uint64_t sequence = 0;      ///< of the complete list; 0 if there is none
-  std::uint64_t first_recent = 0;  ///< the number of the first point that the complete list lacks
+  std::uint64_t sequence = 0;        ///< of the complete list; 0 if there is none
+  std::uint64_t first_recent = 0;    ///< the number of the first point that the complete list lacks
+  std::uint64_t last_listed = 0;     ///< the number of the last point in either object
+  std::uint64_t complete_bytes = 0;  ///< as it was written
+  std::uint64_t recent_bytes = 0;    ///< of all writes of the recent points since then
 };
 
 // These functions block on the store.
@@ -142,6 +149,6 @@ Result<std::uint64_t> latest_history(ObjectStore& store);
 /// Writes the next complete list, and advances `place`. Errc::exists if another writer was faster.
 Result<void> write_complete_history(ObjectStore& store, const History& history, HistoryPlace& place);
 /// Replaces the object with the recent points.
-Result<void> write_recent_history(ObjectStore& store, const History& history, const HistoryPlace& place);
+Result<void> write_recent_history(ObjectStore& store, const History& history, HistoryPlace& place);
 
 }  // namespace sluice::backup

@@ -3,7 +3,9 @@
 
 #include "backup/archive/archive.h"
 #include "backup/archive/history.h"
+#include "backup/store/store_errors.h"
 #include "base/log.h"
+#include "base/parallel.h"
 #include "proto/history.pb.h"
 #include "storage/ltx/checksum.h"
 #include "storage/types/database_name.h"
@@ -34,6 +36,7 @@ std::string encode_history(const History& from, std::uint64_t first) {
   to.set_every_interval_ms(from.every_interval_ms);
   to.set_follows_older_backup(from.follows_older_backup);
   to.set_has_unfinished_upload(from.has_unfinished_upload);
+  to.set_busy_database(from.busy_database);
   to.set_verifications(from.verifications);
   to.set_verification_began_ms(from.verification_began_ms);
   to.set_loss_found_at_ms(from.loss_found_at_ms);
@@ -101,6 +104,7 @@ bool decode_history(std::string_view bytes, History& to) {
   to.every_interval_ms = from.every_interval_ms();
   to.follows_older_backup = from.follows_older_backup();
   to.has_unfinished_upload = from.has_unfinished_upload();
+  to.busy_database = from.busy_database();
   to.verifications = from.verifications();
   to.verification_began_ms = from.verification_began_ms();
   to.loss_found_at_ms = from.loss_found_at_ms();
@@ -151,6 +155,39 @@ std::uint64_t sequence_of(const std::string& key) {
   return parse_hex(key.substr(kHistoryDirectory.size(), 16)).value_or(0);
 }
 
+// A mark names the point, because a newer list than `history` may have put another one before that upload.
+Result<void> add_marked_uploads(ObjectStore& store, History& history) {
+  const std::string& name = history.busy_database;
+  if (name.empty() || history.points.empty() || !history.damage.empty()) return {};
+  Versions all = history.versions_at(history.points.back());
+  if (!all.contains(name)) return {};
+  const Archive archive(store, name);
+  TRY_ASSIGN(const Catalog listed, empty_if_missing(archive.list_uploads_after(Txid(all.at(name).id))));
+  const std::vector<Object> uploads = listed.level(0);
+  std::vector<std::optional<DatabasePoint>> headers(uploads.size());
+  const auto read_header = [&](std::size_t i) -> Result<void> {
+    TRY_ASSIGN(headers[i], if_intact(archive.read_point(uploads[i])));
+    return {};
+  };
+  for (std::size_t i = 0; i < uploads.size(); ++i) {
+    // With `sync: backup`, there are many uploads and no marks.
+    if (i == 0) TRY(read_header(0));
+    if (i == 1)
+      TRY(for_each_in_parallel(uploads.size() - 1, [&](std::size_t k) { return read_header(k + 1); }));
+    const RestorePoint& last = history.points.back();
+    const std::optional<DatabasePoint>& upload = headers[i];
+    if (!upload || !upload->origin || upload->origin->mark != mark_of_point(last.number + 1) ||
+        upload->origin->cluster != history.cluster || upload->origin->epoch.value() != history.epoch)
+      break;
+    all[name] = {upload->txid.value(), Version::State::present};
+    const std::int64_t elapsed_ms =
+        std::clamp<std::int64_t>(upload->timestamp_ms - last.time_ms, 0, Policy::kMinute);
+    history.add({.time_ms = upload->timestamp_ms, .progress_ms = last.progress_ms + elapsed_ms}, all);
+    history.heads.insert_or_assign(name, *upload);
+  }
+  return {};
+}
+
 Result<History> read_listed_history(ObjectStore& store, HistoryPlace* place) {
   TRY_ASSIGN(const auto listed, list_history(store));
   if (place != nullptr) *place = {listed.empty() ? 0 : sequence_of(listed.rbegin()->first)};
@@ -170,7 +207,10 @@ Result<History> read_listed_history(ObjectStore& store, HistoryPlace* place) {
       if (has_complete_list) LOG_ERROR("{}: {}", store.url(), history.damage);
     }
     history.thin_out();
-    if (has_complete_list) return history;
+    if (!has_complete_list) continue;
+    if (place != nullptr && !history.points.empty()) place->last_listed = history.points.back().number;
+    TRY(add_marked_uploads(store, history));
+    return history;
   }
   if (listed.empty()) return History();
   return make_error(Errc::corrupt,
@@ -201,8 +241,10 @@ Result<void> write_complete_history(ObjectStore& store, const History& history, 
   TRY_ASSIGN(const auto listed, list_history(store));
   if (!listed.empty() && sequence_of(listed.rbegin()->first) > place.sequence)
     return make_error(Errc::exists, "another node has continued the restore points in " + store.url());
-  TRY(store.put(complete_key(place.sequence + 1), as_bytes(encode_history(history, 0)), 0, IfExists::fail));
-  place = {place.sequence + 1, history.points.empty() ? 1 : history.points.back().number + 1};
+  const std::string list = encode_history(history, 0);
+  TRY(store.put(complete_key(place.sequence + 1), as_bytes(list), 0, IfExists::fail));
+  const std::uint64_t last = history.points.empty() ? 0 : history.points.back().number;
+  place = {place.sequence + 1, last + 1, last, list.size()};
   std::vector<std::string> older;
   for (const auto& [key, object] : listed)
     if (sequence_of(key) + 1 < place.sequence) older.push_back(key);
@@ -210,9 +252,12 @@ Result<void> write_complete_history(ObjectStore& store, const History& history, 
   return {};
 }
 
-Result<void> write_recent_history(ObjectStore& store, const History& history, const HistoryPlace& place) {
-  return store.put(recent_key(place.sequence), as_bytes(encode_history(history, place.first_recent)), 0,
-                   IfExists::replace);
+Result<void> write_recent_history(ObjectStore& store, const History& history, HistoryPlace& place) {
+  const std::string list = encode_history(history, place.first_recent);
+  place.recent_bytes += list.size();
+  TRY(store.put(recent_key(place.sequence), as_bytes(list), 0, IfExists::replace));
+  if (!history.points.empty()) place.last_listed = history.points.back().number;
+  return {};
 }
 
 }  // namespace sluice::backup

@@ -7,6 +7,18 @@ namespace {
 
 /// Limits the size of the object that each save() replaces.
 constexpr std::int64_t kProgressPerCompleteList = 60 * Policy::kMinute;
+constexpr std::uint64_t kLeastBytesPerCompleteList = 8u << 20;
+
+/// The database that has changed last is the most likely one to change next.
+std::string find_busy_database(const History& history) {
+  std::string busy;
+  std::uint64_t last = 0;
+  for (const auto& [name, track] : history.tracks) {
+    const auto& [point, version] = *track.rbegin();
+    if (!name.empty() && version.has_content() && point > last) std::tie(busy, last) = std::tie(name, point);
+  }
+  return busy;
+}
 
 }  // namespace
 
@@ -32,6 +44,8 @@ Result<void> HistoryKeeper::load(bool has_older_objects) {
 Result<void> HistoryKeeper::reload() {
   TRY_ASSIGN(History stored, read_history(remote_, &place_));
   MutexLock lock(mutex_);
+  is_own_list_ = false;
+  last_listed_ = place_.last_listed;
   // If the bucket has lost the list, the one in memory takes its place.
   if (place_.sequence != 0 || history_.cluster == 0) {
     if (place_.sequence == 0) stored.follows_older_backup = has_older_objects_;
@@ -39,7 +53,7 @@ Result<void> HistoryKeeper::reload() {
     stored.interval_ms = policy_.compaction_intervals_ms[0];
     history_ = std::move(stored);
     saved_progress_ms_ = history_.progress_ms;
-    for (const auto& [point, all, record] : unsaved_) history_.add(point, all, record);
+    for (Unsaved& one : unsaved_) append(one);
   }
   is_current_ = true;
   return {};
@@ -52,10 +66,32 @@ std::int64_t HistoryKeeper::progress_at(MonotonicTime time) const {
   return saved_progress_ms_ + std::min(elapsed_ms, 2 * kProgressPerCompleteList);
 }
 
-void HistoryKeeper::add(std::int64_t time_ms, const Versions& all, const VersionRecord& record) {
+/// Returns false if the list has that state already.
+bool HistoryKeeper::append(Unsaved& one) {
+  const bool is_new = history_.add(one.point, one.all, one.record);
+  one.is_stored = !is_new || (is_own_list_ && one.mark == mark_of_point(history_.points.back().number));
+  return is_new;
+}
+
+void HistoryKeeper::add(std::int64_t time_ms, const Versions& all, const VersionRecord& record,
+                        std::uint32_t mark) {
   MutexLock lock(mutex_);
-  const RestorePoint point{.time_ms = time_ms, .progress_ms = progress_at(clock_.now())};
-  if (history_.add(point, all, record)) unsaved_.emplace_back(point, all, record);
+  Unsaved one{
+      {.time_ms = time_ms, .progress_ms = progress_at(clock_.now())}, all, record, mark, clock_.now()};
+  if (append(one)) unsaved_.push_back(std::move(one));
+}
+
+std::uint32_t HistoryKeeper::next_mark(const std::string& name) const {
+  MutexLock lock(mutex_);
+  const bool is_found =
+      is_own_list_ && history_.busy_database == name && std::ranges::all_of(unsaved_, &Unsaved::is_stored);
+  return is_found ? mark_of_point(history_.points.back().number + 1) : 0;
+}
+
+std::optional<MonotonicTime> HistoryKeeper::unstored_since() const {
+  MutexLock lock(mutex_);
+  const auto first = std::ranges::find(unsaved_, false, &Unsaved::is_stored);
+  return first != unsaved_.end() ? std::optional(first->added) : std::nullopt;
 }
 
 Result<void> HistoryKeeper::save(std::optional<FunctionRef<Result<void>(History&)>> edit) {
@@ -102,13 +138,15 @@ Result<void> HistoryKeeper::write(std::optional<FunctionRef<Result<void>(History
   next.interval_ms = policy_.compaction_intervals_ms[0];
   next.every_interval_ms = policy_.level1_retention_ms;
   next.heads = heads_();
+  next.busy_database = find_busy_database(next);
   if (!has_large_upload_()) next.has_unfinished_upload = false;
   if (edit) TRY((*edit)(next));
   next.thin_out();
 
   is_current_ = false;
   const bool is_complete_list_due =
-      !complete_at_ms_ || next.progress_ms - *complete_at_ms_ >= kProgressPerCompleteList;
+      !complete_at_ms_ || next.progress_ms - *complete_at_ms_ >= kProgressPerCompleteList ||
+      place_.recent_bytes > std::max(kLeastBytesPerCompleteList, 2 * place_.complete_bytes);
   const bool is_complete = edit || place_.first_recent == 0 || is_complete_list_due;
   const Result<void> written = is_complete ? write_complete_history(remote_, next, place_)
                                            : write_recent_history(remote_, next, place_);
@@ -118,10 +156,12 @@ Result<void> HistoryKeeper::write(std::optional<FunctionRef<Result<void>(History
   is_current_ = true;
   MutexLock lock(mutex_);
   history_ = std::move(next);
+  is_own_list_ = true;
+  last_listed_ = place_.last_listed;
   saved_progress_ms_ = history_.progress_ms;
   saved_at_ = now;
   unsaved_.erase(unsaved_.begin(), unsaved_.begin() + static_cast<std::ptrdiff_t>(saved));
-  for (const auto& [point, all, record] : unsaved_) history_.add(point, all, record);
+  for (Unsaved& one : unsaved_) append(one);
   return {};
 }
 
@@ -151,6 +191,10 @@ Needs HistoryKeeper::needs(const std::string& name, std::uint64_t deletion) {
   }
   Needs needs = history_.needs(name);
   needs.progress_ms = progress_at(clock_.now());
+  if (const auto track = history_.tracks.find(name);
+      track != history_.tracks.end() && name == history_.busy_database)
+    if (const auto first = track->second.upper_bound(last_listed_); first != track->second.end())
+      needs.unlisted = first->second.id;
   return needs;
 }
 

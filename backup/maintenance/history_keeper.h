@@ -27,8 +27,15 @@ class HistoryKeeper {
 
   /// Must succeed before the term's first upload. `has_older_objects`: the backup is not new. Blocks.
   Result<void> load(bool has_older_objects) EXCLUDES(write_mutex_, mutex_);
-  /// Adds a restore point, which the next save() stores. Does not block.
-  void add(std::int64_t time_ms, const Versions& all, const VersionRecord& record = {}) EXCLUDES(mutex_);
+  /// Adds a restore point, which the next save() lists. `mark` is the Origin::mark of the upload that is this
+  /// point by itself, or 0. Does not block.
+  void add(std::int64_t time_ms, const Versions& all, const VersionRecord& record = {},
+           std::uint32_t mark = 0) EXCLUDES(mutex_);
+  /// The mark with which the next upload of `name` stores a point in which nothing else has changed. 0 if a
+  /// reader would not find that upload.
+  std::uint32_t next_mark(const std::string& name) const EXCLUDES(mutex_);
+  /// When the oldest point was added that a reader cannot find yet; nullopt if there is none.
+  std::optional<MonotonicTime> unstored_since() const EXCLUDES(mutex_);
   /// Stores the new points and the progress, and lets the retention remove points. `edit`, if set, first
   /// changes the list, or refuses with an error. Blocks.
   ///   Errc::stale_epoch  a later primary writes the backup
@@ -50,6 +57,17 @@ class HistoryKeeper {
   bool has_unsaved_points() const EXCLUDES(mutex_);
 
  private:
+  /// A point that the stored list lacks.
+  struct Unsaved {
+    RestorePoint point;
+    Versions all;
+    VersionRecord record;
+    std::uint32_t mark = 0;
+    MonotonicTime added{};
+    bool is_stored = false;  ///< by its upload
+  };
+
+  bool append(Unsaved& one) REQUIRES(mutex_);
   std::int64_t progress_at(MonotonicTime time) const REQUIRES(mutex_);
   Result<void> reload() REQUIRES(write_mutex_) EXCLUDES(mutex_);
   Result<void> write(std::optional<FunctionRef<Result<void>(History&)>> edit) REQUIRES(write_mutex_)
@@ -72,7 +90,9 @@ class HistoryKeeper {
 
   mutable Mutex mutex_{"HistoryKeeper"};
   History history_ GUARDED_BY(mutex_);  ///< the stored list, with the unsaved points
-  std::vector<std::tuple<RestorePoint, Versions, VersionRecord>> unsaved_ GUARDED_BY(mutex_);
+  std::vector<Unsaved> unsaved_ GUARDED_BY(mutex_);
+  std::uint64_t last_listed_ GUARDED_BY(mutex_) = 0;  ///< see HistoryPlace
+  bool is_own_list_ GUARDED_BY(mutex_) = false;       ///< this term has written the stored one
   std::int64_t saved_progress_ms_ GUARDED_BY(mutex_) = 0;
   MonotonicTime saved_at_ GUARDED_BY(mutex_) = clock_.now();
 };

@@ -20,7 +20,8 @@ std::vector<Expiry> merged_uploads(const Catalog& catalog, const Needs& needs, c
     };
     if (leads_to(needs.lasting)) continue;
     const std::int64_t due_ms = merged->stored_ms + policy.level0_retention_ms;
-    const bool is_needed = leads_to(needs.points) || merged->max.value() > needs.known;
+    const bool is_needed =
+        leads_to(needs.points) || merged->max.value() > needs.known || upload.max.value() >= needs.unlisted;
     result.push_back({upload, is_needed && due_ms <= now_ms ? now_ms + policy.level0_retention_ms : due_ms});
   }
   return result;

@@ -4,7 +4,7 @@
 
 #include "backup/restore/download.h"
 #include "base/check.h"
-#include "base/timestamp.h"
+#include "base/clock.h"
 #include "storage/ltx/checksum.h"
 
 namespace sluice::backup {

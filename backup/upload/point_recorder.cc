@@ -99,7 +99,8 @@ std::set<std::string> PointRecorder::make_cut(FunctionRef<void(Cut&)> note_files
   if (made_ == 1 || std::abs(now_ms - cut.time_ms) > 2 * context_.policy.interval_with_files_ms())
     cut.time_ms = now_ms;
 
-  for (const auto& [name, position] : cut.databases) {
+  for (auto& [name, position] : cut.databases) {
+    position.stop.time_ms = cut.time_ms;
     if (!splits_rename(name)) continue;
     cut.splits_rename = true;
     changed(name);
@@ -172,8 +173,23 @@ PointRecorder::Cursor PointRecorder::manifest_end_at(const std::string& name, Tx
   return UINT64_MAX;
 }
 
-void PointRecorder::reached(const std::string& name, const Stop& stop, std::optional<Version> version) {
+bool PointRecorder::is_only_change(const std::string& name, const Stop& stop) const {
   MutexLock lock(mutex_);
+  if (cuts_.empty() || !versions_.contains(name) || !versions_.contains("")) return false;
+  const Cut& cut = cuts_.front();
+  return cut.number == stop.cut && cut.databases.size() == 1 && cut.databases.contains(name) &&
+         !cut.splits_rename && cut.files == versions_.at("").id;
+}
+
+void PointRecorder::reached(const std::string& name, const Stop& stop, std::optional<Version> version,
+                            const DatabasePoint* marked) {
+  MutexLock lock(mutex_);
+  // A reader follows the marks only up to the first upload without one, and takes the label from the header.
+  if (marked != nullptr && !cuts_.empty() && cuts_.front().number == stop.cut && versions_.contains(name) &&
+      marked->txid.value() == versions_.at(name).id + 1) {
+    cuts_.front().mark = marked->origin->mark;
+    cuts_.front().time_ms = marked->timestamp_ms;
+  }
   for (Cut& cut : cuts_) {
     const auto own = cut.databases.find(name);
     if (own == cut.databases.end() || !own->second.is_open() || own->second.stop.cut > stop.cut) continue;
@@ -210,7 +226,7 @@ void PointRecorder::finish_cuts() {
     for (const auto& [name, position] : cut.databases) versions_[name] = *position.version;
     if (*cut.files != 0) versions_[""] = {*cut.files, Version::State::present};
     completed_ = cut.number;
-    complete_(cut.time_ms, versions_, decode_version(cut.application));
+    complete_(cut.time_ms, versions_, decode_version(cut.application), cut.mark);
     std::erase_if(versions_, [](const auto& one) { return one.second.state == Version::State::absent; });
     cuts_.pop_front();
   }

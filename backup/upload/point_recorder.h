@@ -23,14 +23,16 @@ std::optional<Attributes> current_attributes(const storage::Store& local, const 
 class PointRecorder {
  public:
   using Cursor = storage::Manifest::Cursor;
-  /// Receives each restore point, in order, while the recorder is locked.
-  using Complete =
-      std::function<void(std::int64_t time_ms, const Versions& all, const VersionRecord& application)>;
+  /// Receives each restore point, in order, while the recorder is locked. `mark` is the Origin::mark of the
+  /// upload that is this point by itself, or 0.
+  using Complete = std::function<void(std::int64_t time_ms, const Versions& all,
+                                      const VersionRecord& application, std::uint32_t mark)>;
   /// A position at which an upload of one database has to end.
   struct Stop {
     std::uint64_t cut = 0;
     Txid txid;  ///< in the change log
     std::optional<Attributes> attributes;
+    std::int64_t time_ms = 0;  ///< the label of the cut
   };
 
   /// The references outlive it.
@@ -62,8 +64,12 @@ class PointRecorder {
   std::vector<Stop> stops(const std::string& name) const EXCLUDES(mutex_);
   /// The end of the manifest at the first cut that has `txid` of `name`; the highest cursor if there is none.
   Cursor manifest_end_at(const std::string& name, Txid txid) const EXCLUDES(mutex_);
-  /// Reports the backup's `version` of `name` at `stop`; nullopt if its upload has gone further.
-  void reached(const std::string& name, const Stop& stop, std::optional<Version> version) EXCLUDES(mutex_);
+  /// True if the next restore point differs from the last one only in this position of `name`.
+  bool is_only_change(const std::string& name, const Stop& stop) const EXCLUDES(mutex_);
+  /// Reports the backup's `version` of `name` at `stop`; nullopt if its upload has gone further. `marked` is
+  /// that upload if it has got the mark of this point.
+  void reached(const std::string& name, const Stop& stop, std::optional<Version> version,
+               const DatabasePoint* marked = nullptr) EXCLUDES(mutex_);
   /// Reports that the backup has the manifest up to `end`, with this Tree::identity().
   void reached_files(Cursor end, std::uint64_t identity) EXCLUDES(mutex_);
 
@@ -90,6 +96,7 @@ class PointRecorder {
     bool splits_rename = false;
     std::shared_ptr<const HeldFiles> held{};
     std::string application{};  ///< storage::kVersionAttribute
+    std::uint32_t mark = 0;
   };
 
   std::set<std::string> make_cut(FunctionRef<void(Cut&)> note_files) REQUIRES(mutex_)

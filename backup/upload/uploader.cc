@@ -312,6 +312,7 @@ Result<void> Uploader::keep_head() {
   if (kept.kind() == PointKind::change) {
     kept.txid = kept.txid.next();
     kept.origin->kind = PointKind::pinned;
+    kept.origin->mark = 0;
     ++kept.timestamp_ms;
     TRY(append(kept, PageSpool(context_.collector.tmp_dir)));
     head_->uploaded.reset();
@@ -372,10 +373,15 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
   // objects of a deleted database may be expiring.
   const bool starts_over =
       state->commit != 0 && (head_->point->is_deletion() || state->page_size != head_->point->page_size);
-  const DatabasePoint point =
+  DatabasePoint point =
       state->commit == 0
           ? deletion_point(*state)
           : next_point(*state, attributes, state->pos.txid >= committed ? last_kind : PointKind::change);
+  if (request.mark != 0 && state->pos.txid == request.until && state->commit != 0 && !starts_over) {
+    point.origin->mark = request.mark;
+    point.timestamp_ms =
+        std::max(point.timestamp_ms, request.label_ms);  // a large commit has the time of its beginning
+  }
   owes_snapshot_ = owes_snapshot_ || starts_over;
   needs_base_ = needs_base_ || starts_over;
   TRY(append_state(point, *spool));

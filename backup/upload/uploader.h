@@ -60,11 +60,13 @@ struct UploadContext {
 };
 
 struct UploadRequest {
-  bool pin = false;        ///< compaction must keep the resulting restore point
-  bool check = false;      ///< list the backup again, and upload whatever it lacks
-  bool snapshot = false;   ///< the backup is damaged, so write every page
-  bool take_over = false;  ///< continue the backup whichever node wrote it
-  Txid until{UINT64_MAX};  ///< in the change log; only a copy of the database's files goes further
+  bool pin = false;           ///< compaction must keep the resulting restore point
+  bool check = false;         ///< list the backup again, and upload whatever it lacks
+  bool snapshot = false;      ///< the backup is damaged, so write every page
+  bool take_over = false;     ///< continue the backup whichever node wrote it
+  Txid until{UINT64_MAX};     ///< in the change log; only a copy of the database's files goes further
+  std::uint32_t mark = 0;     ///< see Origin::mark; it applies to the state at `until`
+  std::int64_t label_ms = 0;  ///< of the point with that mark
 };
 
 /// Appends one database's commits to its backup. Each restore point takes the next TXID by creating one

@@ -66,9 +66,10 @@ class BackupRename : public ::testing::Test {
   void begin_term() {
     queue_.reset();
     lineage_.begin({lineage_.number().next(), 1, local_->node_id()}, local_->log_ends());
-    recorder_.emplace(*local_, *context_, [this](std::int64_t, const Versions& all, const VersionRecord&) {
-      points_.push_back(all);
-    });
+    recorder_.emplace(*local_, *context_,
+                      [this](std::int64_t, const Versions& all, const VersionRecord&, std::uint32_t) {
+                        points_.push_back(all);
+                      });
     queue_.emplace(*local_, remote_, *context_, *recorder_, board_,
                    UploadQueue::Hooks{[] { return Result<void>(); }, [](const std::string&) {},
                                       [](const std::string&) {}});

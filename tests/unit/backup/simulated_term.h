@@ -45,9 +45,8 @@ struct SimulatedTerm {
       policy, lineage, renames, local.clock(), {local.tmp_dir(), [] { return false; }, false}, {}};
   HistoryKeeper keeper{store, policy, local.clock(), lineage, [] { return false; }, [] { return Heads(); }};
   PointRecorder recorder{local, context,
-                         [this](std::int64_t time_ms, const Versions& all, const VersionRecord& application) {
-                           keeper.add(time_ms, all, application);
-                         }};
+                         [this](std::int64_t time_ms, const Versions& all, const VersionRecord& application,
+                                std::uint32_t mark) { keeper.add(time_ms, all, application, mark); }};
   Uploader uploader{context, Archive(store, name), local.find(name)};
   TreeUploader tree{context, local, store, recorder};
   Maintainer maintainer{Archive(store, name), policy, local.clock(), [this](const DatabasePoint& head) {
