@@ -4,6 +4,7 @@
 #include <random>
 
 #include "backup/archive/pack_reader.h"
+#include "backup/maintenance/survey.h"
 #include "backup/maintenance/verification.h"
 #include "backup/restore/moment.h"
 #include "base/log.h"
@@ -252,6 +253,22 @@ class BackupYear : public ::testing::Test {
     return check_history(store_, [this] { return read_history(store_); }, std::nullopt, reading).value();
   }
 
+  bool is_stored(ByteView bytes) {
+    return std::ranges::any_of(store_.list("", "").value(), [&](const ObjectInfo& object) {
+      return as_text(store_.content(object.key)).contains(as_text(bytes));
+    });
+  }
+
+  void name_point(const std::string& name) {
+    const auto add = [&](History& history) {
+      history.add({.time_ms = clock_.wall_ms(), .name = name}, history.versions_at(history.points.back()));
+      return Result<void>();
+    };
+    ASSERT_TRUE(term_->keeper.save(add).has_value());
+  }
+
+  static Policy keeping_one_day() { return {.retention = {kDay, 0, 0, 0, 0}}; }
+
   std::mt19937_64 random_{1};
   ManualClock clock_;
   MemoryStore store_{clock_};
@@ -275,14 +292,7 @@ TEST_F(BackupYear, FourHundredDaysWithPausesNewServersAndWrongClocks) {
     if (day % 45 == 0) clock_.set_error(day % 90 == 0 ? 365 * kDay : -365 * kDay);
     if (day % 45 == 1) clock_.set_error(0);
     live_one_day();
-    if (day == 20) {
-      const auto name = [this](History& history) {
-        history.add({.time_ms = clock_.wall_ms(), .name = "launch"},
-                    history.versions_at(history.points.back()));
-        return Result<void>();
-      };
-      ASSERT_TRUE(term_->keeper.save(name).has_value());
-    }
+    if (day == 20) name_point("launch");
     if (day % 45 > 1 && day != 400) continue;
     expect_points_equal_their_records();
     expect_no_point_is_missing();
@@ -291,6 +301,129 @@ TEST_F(BackupYear, FourHundredDaysWithPausesNewServersAndWrongClocks) {
   EXPECT_NE(read_history(store_)->find("launch"), nullptr);
   EXPECT_LT(read_history(store_)->points.size(), 100u);
   EXPECT_TRUE(verify().lost.empty());
+}
+
+TEST_F(BackupYear, DeletedFileLeavesItsPackWithItsLastPoint) {
+  start_server(keeping_one_day());
+  for (int photo = 0; photo < 8; ++photo) write_file("photo" + std::to_string(photo), 50'000);
+  const Bytes named = noise(5000);
+  const Bytes other = noise(5000);
+  files_.replace("named", named);
+  files_.replace("other", other);
+  upload();
+  files_.remove("other");
+  crcs_["named"] = ltx::crc64(named);
+  upload();
+  name_point("launch");
+  files_.remove("named");
+  crcs_.erase("named");
+  ASSERT_TRUE(is_stored(other));
+  for (int day = 0; day < 4; ++day) live_one_day();
+  EXPECT_FALSE(is_stored(other));
+  EXPECT_TRUE(is_stored(named));
+  expect_points_equal_their_records();
+
+  const auto remove_name = [](History& history) {
+    history.points.front().name.clear();
+    return Result<void>();
+  };
+  ASSERT_TRUE(term_->keeper.save(remove_name).has_value());
+  run_for(2);
+  EXPECT_FALSE(is_stored(named)) << "although no file has changed";
+  expect_points_equal_their_records();
+  const Findings findings = verify();
+  EXPECT_TRUE(findings.lost.empty() && findings.damaged_objects.empty());
+}
+
+TEST_F(BackupYear, LastRowsOfADeletedDatabaseDoNotStayBehindAnOlderPoint) {
+  start_server(keeping_one_day());
+  upload();
+  name_point("launch");
+  const Checksum named = node_.database().pos().checksum;
+  Image image = node_.image();
+  const Bytes row = noise(512);
+  std::ranges::copy(row, image.bytes.end() - 512);
+  node_.commit(image);
+  upload();
+  node_.commit({512, {}});
+  upload();
+  ASSERT_TRUE(is_stored(row));
+  for (int day = 0; day < 3; ++day) run_for(24);
+  EXPECT_FALSE(is_stored(row));
+  const History history = read_history(store_).value();
+  EXPECT_EQ(restore(history, *history.find("launch")).value().database, named);
+  EXPECT_TRUE(RestorePlanner(Archive(store_, TestNode::kName), Latest{}).plan().value().point.is_deletion());
+}
+
+TEST_F(BackupYear, ServerThatRunsTwoHoursADayMakesASnapshotInTwelveDays) {
+  for (int day = 0; day < 20; ++day) {
+    change_pages(1);
+    write_file("log", 100, true);
+    upload();
+    run_for(2);
+    clock_.advance(23 * kHour);
+    start_server();
+  }
+  EXPECT_EQ(Archive(store_, TestNode::kName).list()->level(kSnapshotLevel).size(), 2u);
+  EXPECT_EQ(
+      std::ranges::count(list_all_points(store_).value(), PointObject::Kind::snapshot, &PointObject::kind),
+      1);
+}
+
+TEST_F(BackupYear, UploadOfTheBusyDatabaseIsItsOwnRestorePoint) {
+  write_file("photo", 100);
+  upload();
+  const auto upload_without_list = [this] {
+    clock_.advance(1000);
+    ASSERT_TRUE(term_->upload().has_value());
+  };
+  for (int i = 0; i < 3; ++i) {
+    change_pages(1);
+    const std::uint64_t requests = store_.requests();
+    upload_without_list();
+    EXPECT_EQ(store_.requests(), requests + 1);
+    EXPECT_FALSE(term_->keeper.unstored_since());
+    const History stored = read_history(store_).value();
+    EXPECT_EQ(stored.points.back().time_ms, term_->history().points.back().time_ms);
+    EXPECT_EQ(restore(stored, stored.points.back()).value().database, node_.database().pos().checksum);
+  }
+
+  const std::uint64_t last = term_->history().points.back().number;
+  write_file("photo", 200);
+  upload_without_list();
+  change_pages(1);
+  upload_without_list();
+  EXPECT_TRUE(term_->keeper.unstored_since());
+  EXPECT_EQ(read_history(store_)->points.back().number, last) << "that row may need the new photo";
+}
+
+TEST_F(BackupYear, SurveyMissesEachObjectThatTheLatestStateNeeds) {
+  Survey survey(store_);
+  const auto run = [&] {
+    return survey.run({{{TestNode::kName, *term_->uploader.head()}},
+                       term_->tree.uploaded_identity(),
+                       term_->tree.take_new_packs(),
+                       true});
+  };
+  for (const char* path : {"first", "second"}) {
+    change_pages(1);
+    write_file(path, 300'000);
+    upload();
+    ASSERT_TRUE(run().has_value());
+  }
+  const std::uint64_t requests = store_.requests();
+  ASSERT_TRUE(run().has_value());
+  EXPECT_EQ(store_.requests(), requests + 1);
+
+  for (const ObjectInfo& object : std::vector(store_.list("", "").value())) {
+    if (object.key.starts_with(kInternalDirectory)) continue;
+    const Bytes content = store_.content(object.key);
+    ASSERT_TRUE(store_.remove({object.key}).has_value());
+    const auto outcome = run();
+    EXPECT_TRUE(outcome.has_error() && outcome.error().code == Errc::corrupt) << object.key;
+    ASSERT_TRUE(store_.put(object.key, content, 0, IfExists::fail).has_value());
+    ASSERT_TRUE(run().has_value());
+  }
 }
 
 TEST_F(BackupYear, IsStoredAsDifferencesAndVerifiedInTurns) {

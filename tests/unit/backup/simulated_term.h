@@ -20,12 +20,15 @@ struct SimulatedTerm {
     const auto cut = [this](FunctionRef<storage::Manifest::Cursor()> read) { recorder.cut(read); };
     TRY(tree.upload({.take_over = takes_over}, TreeUploader::Adoption::allowed, cut));
     for (const PointRecorder::Stop& stop : recorder.stops(name)) {
+      const std::uint32_t mark = recorder.is_only_change(name, stop) ? keeper.next_mark(name) : 0;
       TRY(uploader.upload({0, 0, 0644, local.find(name)->identity()},
-                          {.take_over = takes_over, .until = stop.txid}));
+                          {.take_over = takes_over, .until = stop.txid, .mark = mark}));
+      const DatabasePoint head = *uploader.head();
       const Version version{uploader.head()->txid.value(), uploader.head()->is_deletion()
                                                                ? Version::State::absent
                                                                : Version::State::present};
-      recorder.reached(name, stop, uploader.uploaded() == stop.txid ? std::optional(version) : std::nullopt);
+      recorder.reached(name, stop, uploader.uploaded() == stop.txid ? std::optional(version) : std::nullopt,
+                       mark != 0 && head.origin->mark == mark ? &head : nullptr);
     }
     return {};
   }
