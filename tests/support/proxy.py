@@ -20,6 +20,7 @@ class Proxy:
         self.bytes_per_s = None  # limits the target's data on each connection
         self.drop_after = None  # drops each connection after this many bytes from the target
         self.request_delay_s = 0  # applies to each HTTP request
+        self.recorded = None  # a list gets the first line of each HTTP request
         self.refused_methods = ()  # HTTP requests with these get 403
         self.ignore_next = None  # the next request that matches this pattern is neither forwarded nor answered
         self.ignore_all = None  # the same for every such request, so that no retry gets through
@@ -128,6 +129,8 @@ class Proxy:
                 if not from_primary and data.startswith(b"GET /v1/stream"):
                     self.streams.add(source)
                 if request := None if from_primary else re.match(rb"([A-Z]+) /\S* HTTP/1.1\r\n", data):
+                    if self.recorded is not None:
+                        self.recorded.append(request[0])
                     time.sleep(self.request_delay_s)
                     if request[1].decode() in self.refused_methods:
                         source.sendall(FORBIDDEN)

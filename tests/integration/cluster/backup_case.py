@@ -68,6 +68,10 @@ class BackupCase(ClusterCase):
     def sync(self, node, **options):
         return self.sluice("backup", "flush", "--url", node.url, **options)[0]
 
+    def wait_stored(self, node):
+        """Unlike sync(), it leaves the uploads and the restore points to the node."""
+        wait_until(lambda: self.backup_status(node)["lag_ms"] == 0, 60, "the backup catches up")
+
     def output(self):
         return os.path.join(self.root, f"restored{next(self.outputs)}.db")
 

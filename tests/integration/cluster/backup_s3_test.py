@@ -196,7 +196,7 @@ class Store(S3Case):
         self.assertGreater(self.backup_status(node)["lag_ms"], 0)
         proxy.cut()
         proxy.heal()
-        wait_until(lambda: self.backup_status(node)["lag_ms"] == 0, 60, "the backup catches up")
+        self.wait_stored(node)
         self.assertEqual(self.restored("a b/ü+&=%25%3F.db"), dump(node.path(name)))
 
     def test_readers_of_the_history_share_one_timeout(self):
@@ -300,4 +300,7 @@ class Encryption(S3Case):
             content = self.write_history(node, 2)[-1][1]
             self.assertEqual(self.restored(), content)
             answer = self.server.request("GET", f"/{number}/app.db/0009/{1:016x}-{1:016x}.ltx", "--head")
+            self.assertTrue(header in answer.lower() if header else answer is None, answer)
+            self.node(f"ephemeral{number}", extra=["--ephemeral", "--backup", self.url(prefix=f"leased{number}")]).wait_primary()
+            answer = self.server.request("GET", f"/leased{number}/.sluice/election/lease.json", "--head")
             self.assertTrue(header in answer.lower() if header else answer is None, answer)

@@ -289,7 +289,7 @@ class Uploads(BackupCase):
         self.assertGreater(self.backup_status(node)["lag_ms"], 0)
         with as_root():
             os.unlink(filler)
-        wait_until(lambda: self.backup_status(node)["lag_ms"] == 0, 30, "the backup catches up")
+        self.wait_stored(node)
         self.assertEqual(self.restored(), content)
         # A stop that cannot upload the last commits fails.
         fill_disk(self.directory)

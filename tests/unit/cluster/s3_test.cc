@@ -15,6 +15,9 @@ namespace {
 using std::chrono::milliseconds;
 using std::chrono::seconds;
 using testing::Conditions;
+using testing::FakeHttpServer;
+using testing::FakeRequest;
+using testing::FakeResponse;
 using testing::FakeS3;
 
 constexpr Duration kS3Patience = seconds(40);
@@ -90,6 +93,19 @@ TEST_F(S3Test, FirstAcquisitionSurvivesAClosedConnectionAtEveryRequest) {
     const auto lease = acquire();
     EXPECT_TRUE(lease.has_value()) << skipped << ": " << lease.error().message;
   }
+}
+
+TEST_F(S3Test, WritesHaveTheBackupsHeadersAndAskForOneRegion) {
+  std::atomic<bool> has_headers = false;
+  const FakeHttpServer server([&has_headers](const FakeRequest& request) {
+    has_headers = request.headers.contains("x-tigris-consistent") &&
+                  request.headers.contains("x-amz-server-side-encryption");
+    return FakeResponse{.status = 403, .body = {}, .headers = {}, .more = {}};
+  });
+  options_.bucket.endpoint = server.url();
+  options_.object_headers["x-amz-server-side-encryption"] = "aws:kms";
+  EXPECT_TRUE(acquire().has_error());
+  EXPECT_TRUE(has_headers);
 }
 
 TEST_F(S3Test, FindsRegionAndEndpointInTheEnvironment) {

@@ -1,0 +1,88 @@
+"""Every restore point that a backup offers can be restored, and its cost follows the change."""
+
+import os
+import shutil
+from pathlib import Path
+
+from backup_case import FAST, NO_COMPACTION, add_rows, dump, now
+from backup_history_test import HistoryCase
+from backup_s3_test import S3Case
+from cases import OTHER_USER, as_root, as_user, settle
+
+
+class Directory(HistoryCase):
+    def test_time_after_a_kill_has_all_that_the_status_has_counted(self):
+        node = self.backed_up(extra=["--backup-interval", "200ms"])
+        self.save(node, "one")
+        self.sync(node)
+        for text in (None, "two", None, None):
+            expected = self.save(node, text) if text else (add_rows(node.path("app.db")), Path(node.path("notes.txt")).read_text(encoding="ascii"))
+            settle(node)
+            self.wait_stored(node)
+        moment = now()
+        node.kill()
+        node.detach_dead()
+        self.assertEqual(self.restored_all("--timestamp", moment), expected)
+        node.start()
+        self.sync(node)
+        self.assertEqual(self.restored_all("--timestamp", moment), expected)
+
+    def test_history_lists_the_deleted_files_of_other_users_only_to_root(self):
+        node = self.backed_up()
+        add_rows(node.path("app.db"))
+        os.mkdir(node.path("uploads"))
+        os.chmod(node.path("uploads"), 0o777)
+        Path(node.path("uploads/own")).write_text("a", encoding="ascii")
+        with as_user(OTHER_USER):
+            Path(node.path("uploads/other")).write_text("b", encoding="ascii")
+        self.point(node, "add", "before")
+        for name in ("own", "other"):
+            os.unlink(node.path(f"uploads/{name}"))
+        with as_root():
+            self.assertEqual(sorted(os.listdir(node.path(".history/before/uploads"))), ["other", "own"])
+        self.assertEqual(os.listdir(node.path(".history/before/uploads")), ["own"])
+
+
+class Bucket(HistoryCase, S3Case):
+    def test_time_at_which_the_store_refused_the_key_gives_the_last_saved_state(self):
+        proxy = self.proxy()
+        node = self.backed_up()
+        saved = self.save(node, "one")
+        self.sync(node)
+        proxy.refused_methods = ("PUT",)
+        states = [saved]
+        for number in range(4):
+            states.append(self.save(node, str(number)))
+            self.sync(node, code=1)
+        moment = now()
+        proxy.refused_methods = ()
+        self.save(node, "last")
+        self.sync(node)
+        self.assertIn(self.restored_all("--timestamp", moment), states)
+
+    def test_undo_uses_the_second_store_if_the_first_refuses(self):
+        proxy = self.proxy()
+        node = self.backed_up(extra=[*FAST, "--backup", f"file://{self.directory}"])
+        before = self.save(node, "one")
+        self.point(node, "add", "before")
+        proxy.refused_methods = ("GET", "PUT")
+        self.save(node, "two")
+        self.assertIn(f"using file://{self.directory} instead", self.sluice("undo", "before", "--url", node.url)[1])
+        self.assertEqual((dump(node.path("app.db")), Path(node.path("notes.txt")).read_text(encoding="ascii")), before)
+
+    def test_idle_databases_cost_a_flush_and_an_undo_no_request(self):
+        proxy = self.proxy()
+        node = self.backed_up(extra=NO_COMPACTION)
+        template = self.database_file("template.db")
+        for number in range(150):
+            shutil.copyfile(template, node.path(f"{number}.db"))
+        before = dump(node.path("0.db"))
+        settle(node)
+        self.point(node, "add", "before")
+        self.sluice("backup", "verify", "--url", node.url)
+        add_rows(node.path("0.db"), journal_mode="delete")
+        proxy.recorded = []
+        self.sync(node)
+        self.sluice("undo", "before", "--url", node.url)
+        self.assertEqual(dump(node.path("0.db")), before)
+        self.assertLess(len(proxy.recorded), 100, proxy.recorded)
