@@ -152,7 +152,7 @@ TEST_F(HotRestartStateTest, NodeCreationIsAtomic) {
         table.forget(*id, 1);  // counted once, and no more
         EXPECT_FALSE(table.find(*id));
       });
-  EXPECT_GT(states, 3);
+  EXPECT_GT(states, 2);  // with AVX-512, one store copies the whole name
 }
 
 TEST_F(HotRestartStateTest, RemovalAndLastForgetFreeTheNode) {
