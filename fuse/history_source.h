@@ -31,11 +31,6 @@ struct HistoryEntry {
   std::string target{};     ///< of a symbolic link
 };
 
-struct HistoryName {
-  std::string name;
-  bool is_only_for_root = false;  ///< the directory's permissions do not show who may know the name
-};
-
 /// Provides the content of kHistoryName. Paths are relative to the mount. Thread-safe; calls may block.
 class HistorySource {
  public:
@@ -43,7 +38,7 @@ class HistorySource {
   /// Errc::not_found if `path` did not exist at `time_ms`, or the backup does not reach back to it.
   virtual Result<HistoryEntry> find(std::int64_t time_ms, const std::string& path) = 0;
   /// The names that find() finds in the directory `path`.
-  virtual Result<std::vector<HistoryName>> list(std::int64_t time_ms, const std::string& path) = 0;
+  virtual Result<std::vector<std::string>> list(std::int64_t time_ms, const std::string& path) = 0;
   /// The entries of kHistoryName itself, each with its time. Any other time is a valid name there too.
   virtual Result<std::map<std::string, std::int64_t>> points() = 0;
 };

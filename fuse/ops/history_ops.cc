@@ -166,11 +166,11 @@ void HistoryOps::read(Request request, InodeId id, std::size_t size, std::uint64
   });
 }
 
-Result<std::vector<HistoryName>> HistoryOps::names_in(const Place& place) {
+Result<std::vector<std::string>> HistoryOps::names_in(const Place& place) {
   if (place.time_ms) return source_->list(*place.time_ms, place.path);
   TRY_ASSIGN(const auto points, source_->points());
-  std::vector<HistoryName> names;
-  for (const auto& [name, time_ms] : points) names.push_back({name});
+  std::vector<std::string> names;
+  for (const auto& [name, time_ms] : points) names.push_back(name);
   return names;
 }
 
@@ -179,18 +179,15 @@ void HistoryOps::readdir(Request request, InodeId id, std::size_t size, std::uin
   if (!node) return request.error(ESTALE);
   park(std::move(request), [this, id, place = node->place, size, offset](Request& parked) {
     const bool begins = offset == 0;
-    auto names = begins ? names_in(place) : std::vector<HistoryName>();
+    auto names = begins ? names_in(place) : std::vector<std::string>();
     if (names.has_error()) return answer_failure(parked, place.path, names.error());
     Listing listing(size);
     {
       MutexLock lock(mutex_);
       const auto found = nodes_.find(id);
       if (found != nodes_.end() && begins) found->second.listing = std::move(*names);
-      for (std::uint64_t i = offset; found != nodes_.end() && i < found->second.listing.size(); ++i) {
-        const HistoryName& one = found->second.listing[i];
-        if (one.is_only_for_root && parked.uid() != 0) continue;
-        if (!listing.add(one.name, id.value(), 0, static_cast<std::int64_t>(i + 1))) break;
-      }
+      for (std::uint64_t i = offset; found != nodes_.end() && i < found->second.listing.size(); ++i)
+        if (!listing.add(found->second.listing[i], id.value(), 0, static_cast<std::int64_t>(i + 1))) break;
     }
     parked.data(listing.bytes());
   });

@@ -45,11 +45,11 @@ class HistoryOps {
     Place place;
     HistoryEntry entry;
     std::uint64_t lookups = 0;
-    std::vector<HistoryName> listing{};  ///< from the last READDIR at offset 0
+    std::vector<std::string> listing{};  ///< from the last READDIR at offset 0
   };
 
   std::optional<Node> find(InodeId id) const EXCLUDES(mutex_);
-  Result<std::vector<HistoryName>> names_in(const Place& place);
+  Result<std::vector<std::string>> names_in(const Place& place);
   Result<HistoryEntry> resolve(const Place& place) EXCLUDES(mutex_);
   void answer_entry(Request& request, const Place& place, const HistoryEntry& entry) EXCLUDES(mutex_);
   /// Runs `task` on a thread that may wait for the backup's store.

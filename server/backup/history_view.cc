@@ -18,12 +18,29 @@ namespace {
 constexpr auto kDownTime = std::chrono::seconds(3);
 constexpr auto kHistoryCacheTime = std::chrono::seconds(2);
 
-/// Every user can pass through it to the databases, but only root can list it.
+/// Every user can pass through it to the databases, but only its owner and root can list it.
 constexpr std::uint32_t kRemovedDirectoryMode = 0511;
 
 fuse::HistoryEntry directory_entry(std::uint32_t uid, std::uint32_t gid, std::uint32_t mode,
                                    std::int64_t time_ms) {
   return {.uid = uid, .gid = gid, .mode = mode, .modified_ms = time_ms, .read = nullptr};
+}
+
+/// A user who has since got a private directory, or its name, must not learn the names that it had. The
+/// kernel shares a listing among all users, so only the mode can prevent that.
+fuse::HistoryEntry past_directory(const storage::Manifest& manifest, const backup::Tree& tree,
+                                  const std::string& path, std::int64_t time_ms) {
+  const storage::ManifestEntry& then = tree.entries.at(path);
+  const storage::ManifestEntry now = manifest.find(path);
+  if (now.type != storage::EntryType::directory)
+    return directory_entry(then.uid, then.gid, kRemovedDirectoryMode, time_ms);
+  std::uint32_t mode = now.mode;
+  for (std::string above = path; !above.empty(); above = storage::manifest_parent(above)) {
+    const auto before = tree.entries.find(above);
+    if (before == tree.entries.end() || storage::may_grant_more(manifest.find(above), before->second))
+      mode &= now.uid == then.uid ? kRemovedDirectoryMode : 0111;
+  }
+  return directory_entry(now.uid, now.gid, mode, time_ms);
 }
 
 /// False if no part of `piece`, which is from one extent, can have been erased from its pack.
@@ -70,11 +87,14 @@ Result<fuse::HistoryEntry> HistoryView::find(std::int64_t time_ms, const std::st
   if (time_ms > system_clock().wall_ms()) return make_error(Errc::not_found, "the time is in the future");
   const storage::ManifestEntry current = local_.manifest().find(path);
   const bool is_directory_now = current.type == storage::EntryType::directory;
-  const fuse::HistoryEntry directory = directory_entry(
-      current.uid, current.gid, is_directory_now ? current.mode : kRemovedDirectoryMode, time_ms);
-  if (path.empty()) return directory;
+  if (path.empty())
+    return directory_entry(current.uid, current.gid, is_directory_now ? current.mode : kRemovedDirectoryMode,
+                           time_ms);
   TRY_ASSIGN(fuse::HistoryEntry entry, find_cached(time_ms, path));
-  if (!entry.read) return is_directory_now && entry.target.empty() ? directory : entry;
+  if (!entry.read && is_directory_now && entry.target.empty())
+    return directory_entry(current.uid, current.gid,
+                           current.mode & (entry.uid == current.uid ? entry.mode : 0111), time_ms);
+  if (!entry.read) return entry;
   // A chmod also applies to earlier restore points. If the file is gone, its last permissions and those
   // of its directories are unknown, so only its owner keeps access.
   const auto now = current_permissions(path, entry);
@@ -147,7 +167,7 @@ Result<fuse::HistoryEntry> HistoryView::find_in_tree(backup::ObjectStore& store,
   if (found == tree->entries.end()) return make_error(Errc::not_found, "no backup has " + path);
   const storage::ManifestEntry& listed = found->second;
   if (listed.type == storage::EntryType::directory)
-    return directory_entry(listed.uid, listed.gid, kRemovedDirectoryMode, time_ms);
+    return past_directory(local_.manifest(), *tree, path, time_ms);
   fuse::HistoryEntry entry{
       .uid = listed.uid,
       .gid = listed.gid,
@@ -213,7 +233,7 @@ Result<fuse::HistoryEntry> HistoryView::find_database(backup::ObjectStore& store
   auto plan = backup::RestorePlanner(archive, target).plan();
   if (plan.has_error() && plan.error().code == Errc::not_found) {
     TRY_ASSIGN(const auto children, store.list_directories(directory_key(path)));
-    if (!children.empty()) return directory_entry(0, 0, kRemovedDirectoryMode, time_ms);
+    if (!children.empty()) return directory_entry(::geteuid(), ::getegid(), kRemovedDirectoryMode, time_ms);
   }
   if (plan.has_error() && (plan.error().code == Errc::position || plan.error().code == backup::kExpired))
     return make_error(Errc::not_found, plan.error().message);
@@ -275,26 +295,20 @@ Result<std::map<std::string, std::int64_t>> HistoryView::points() {
   return times;
 }
 
-Result<std::vector<fuse::HistoryName>> HistoryView::list(std::int64_t time_ms, const std::string& path) {
+Result<std::vector<std::string>> HistoryView::list(std::int64_t time_ms, const std::string& path) {
   std::set<std::string> all;
   Result<void> failure;
   for (const auto& store : stores_)
     if (Result<void> listed = list_in(*store, time_ms, path, all); listed.has_error())
       failure = std::move(listed);
   if (all.empty()) TRY(failure);
-  std::vector<fuse::HistoryName> names;
-  for (const std::string& name : all) names.push_back({name});
-  const std::uint32_t owner = local_.manifest().find(path).uid;
+  std::vector<std::string> names(all.begin(), all.end());
   TRY(for_each_in_parallel(names.size(), [&](std::size_t i) {
-    const std::string child = path.empty() ? names[i].name : path + "/" + names[i].name;
-    const auto entry = find(time_ms, child);
-    if (entry.has_error() && entry.error().code == Errc::not_found) names[i].name.clear();
-    // A user who reuses the name of a private directory must not learn the names that it had.
-    names[i].is_only_for_root = entry.has_value() && entry->read && !path.empty() && owner != 0 &&
-                                owner != entry->uid && !current_permissions(child, *entry);
+    const auto entry = find(time_ms, path.empty() ? names[i] : path + "/" + names[i]);
+    if (entry.has_error() && entry.error().code == Errc::not_found) names[i].clear();
     return Result<void>();
   }));
-  std::erase_if(names, [](const fuse::HistoryName& one) { return one.name.empty(); });
+  std::erase(names, "");
   return names;
 }
 

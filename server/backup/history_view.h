@@ -21,7 +21,7 @@ class HistoryView final : public fuse::HistorySource {
       : local_(local), stores_(std::move(stores)) {}
 
   Result<fuse::HistoryEntry> find(std::int64_t time_ms, const std::string& path) override;
-  Result<std::vector<fuse::HistoryName>> list(std::int64_t time_ms, const std::string& path) override;
+  Result<std::vector<std::string>> list(std::int64_t time_ms, const std::string& path) override;
   Result<std::map<std::string, std::int64_t>> points() override;
   const std::vector<std::unique_ptr<backup::ObjectStore>>& stores() const { return stores_; }
   /// Fails pending and future reads, so that the mount can stop.

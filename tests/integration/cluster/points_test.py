@@ -27,7 +27,7 @@ class Directory(HistoryCase):
         self.sync(node)
         self.assertEqual(self.restored_all("--timestamp", moment), expected)
 
-    def test_history_lists_the_deleted_files_of_other_users_only_to_root(self):
+    def test_history_lists_the_deleted_files_of_other_users_unless_the_directory_was_private(self):
         node = self.backed_up()
         add_rows(node.path("app.db"))
         os.mkdir(node.path("uploads"))
@@ -35,12 +35,24 @@ class Directory(HistoryCase):
         Path(node.path("uploads/own")).write_text("a", encoding="ascii")
         with as_user(OTHER_USER):
             Path(node.path("uploads/other")).write_text("b", encoding="ascii")
+        os.mkdir(node.path("private"), 0o700)
+        os.mkdir(node.path("private/inner"))
+        Path(node.path("private/inner/secret")).write_text("c", encoding="ascii")
         self.point(node, "add", "before")
         for name in ("own", "other"):
             os.unlink(node.path(f"uploads/{name}"))
         with as_root():
             self.assertEqual(sorted(os.listdir(node.path(".history/before/uploads"))), ["other", "own"])
-        self.assertEqual(os.listdir(node.path(".history/before/uploads")), ["own"])
+        with as_user(OTHER_USER):
+            self.assertEqual(sorted(os.listdir(node.path(".history/before/uploads"))), ["other", "own"])
+        with as_root():
+            shutil.rmtree(node.path("private"))
+            os.makedirs(node.path("private/inner"))
+            for path in ("private", "private/inner"):
+                os.chown(node.path(path), OTHER_USER, OTHER_USER)
+            self.assertEqual(os.listdir(node.path(".history/before/private/inner")), ["secret"])
+        with as_user(OTHER_USER):
+            self.assertRaises(PermissionError, os.listdir, node.path(".history/before/private/inner"))
 
 
 class Bucket(HistoryCase, S3Case):
