@@ -44,7 +44,6 @@ Result<DatabasePoint> repeat_point(const Archive& archive, DatabasePoint previou
   previous.txid = previous.txid.next();
   previous.timestamp_ms = time_ms;
   previous.origin->kind = kind;
-  previous.origin->mark = 0;
   TRY(archive.write(0, previous.txid, previous, [](ltx::Encoder&) { return Result<void>(); }));
   return previous;
 }

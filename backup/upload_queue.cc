@@ -115,7 +115,7 @@ Result<void> UploadQueue::upload_cuts(const std::string& name, UploadRequest& re
     const std::optional<DatabasePoint> head = is_at_stop ? entry.uploader->head() : std::nullopt;
     const bool is_marked = mark != 0 && head && head->origin && head->origin->mark == mark;
     recorder_.reached(name, stop, is_at_stop ? std::optional(version_of(head)) : std::nullopt,
-                      is_marked ? &*head : nullptr);
+                      is_marked ? mark : 0, head ? head->timestamp_ms : 0);
   }
   return {};
 }

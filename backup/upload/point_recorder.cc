@@ -182,13 +182,13 @@ bool PointRecorder::is_only_change(const std::string& name, const Stop& stop) co
 }
 
 void PointRecorder::reached(const std::string& name, const Stop& stop, std::optional<Version> version,
-                            const DatabasePoint* marked) {
+                            std::uint32_t mark, std::int64_t time_ms) {
   MutexLock lock(mutex_);
   // A reader follows the marks only up to the first upload without one, and takes the label from the header.
-  if (marked != nullptr && !cuts_.empty() && cuts_.front().number == stop.cut && versions_.contains(name) &&
-      marked->txid.value() == versions_.at(name).id + 1) {
-    cuts_.front().mark = marked->origin->mark;
-    cuts_.front().time_ms = marked->timestamp_ms;
+  if (mark != 0 && version && !cuts_.empty() && cuts_.front().number == stop.cut &&
+      versions_.contains(name) && version->id == versions_.at(name).id + 1) {
+    cuts_.front().mark = mark;
+    cuts_.front().time_ms = time_ms;
   }
   for (Cut& cut : cuts_) {
     const auto own = cut.databases.find(name);

@@ -66,10 +66,10 @@ class PointRecorder {
   Cursor manifest_end_at(const std::string& name, Txid txid) const EXCLUDES(mutex_);
   /// True if the next restore point differs from the last one only in this position of `name`.
   bool is_only_change(const std::string& name, const Stop& stop) const EXCLUDES(mutex_);
-  /// Reports the backup's `version` of `name` at `stop`; nullopt if its upload has gone further. `marked` is
-  /// that upload if it has got the mark of this point.
+  /// Reports the backup's `version` of `name` at `stop`; nullopt if its upload has gone further. `mark` and
+  /// `time_ms` are those of that upload, if it has got the mark of this point.
   void reached(const std::string& name, const Stop& stop, std::optional<Version> version,
-               const DatabasePoint* marked = nullptr) EXCLUDES(mutex_);
+               std::uint32_t mark = 0, std::int64_t time_ms = 0) EXCLUDES(mutex_);
   /// Reports that the backup has the manifest up to `end`, with this Tree::identity().
   void reached_files(Cursor end, std::uint64_t identity) EXCLUDES(mutex_);
 

@@ -323,9 +323,12 @@ Result<void> TreeUploader::append(Points& changes) {
     TRY_ASSIGN(const PointObjects later, list_points(remote_, head_.generation, index + 1));
     if (!later.empty()) return make_error(Errc::exists, "another node has continued " + remote_.url());
   }
-  for (MutexLock lock(progress_mutex_); const auto& [path, content] : point.contents)
-    for (const Extent& extent : content.extents)
-      if (extent.pack != PackId() && !changes.packs.contains(extent.pack)) new_packs_.insert(extent.pack);
+  {
+    const MutexLock lock(progress_mutex_);
+    for (const auto& [path, content] : point.contents)
+      for (const Extent& extent : content.extents)
+        if (extent.pack != PackId() && !changes.packs.contains(extent.pack)) new_packs_.insert(extent.pack);
+  }
   for (auto& [path, content] : point.contents) content = {};  // head_ keeps only the digests
   head_.apply(point);
   written_ = head_.identity();

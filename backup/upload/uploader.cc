@@ -312,7 +312,6 @@ Result<void> Uploader::keep_head() {
   if (kept.kind() == PointKind::change) {
     kept.txid = kept.txid.next();
     kept.origin->kind = PointKind::pinned;
-    kept.origin->mark = 0;
     ++kept.timestamp_ms;
     TRY(append(kept, PageSpool(context_.collector.tmp_dir)));
     head_->uploaded.reset();
@@ -377,7 +376,8 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
       state->commit == 0
           ? deletion_point(*state)
           : next_point(*state, attributes, state->pos.txid >= committed ? last_kind : PointKind::change);
-  if (request.mark != 0 && state->pos.txid == request.until && state->commit != 0 && !starts_over) {
+  if (request.mark != 0 && point.origin && state->pos.txid == request.until && state->commit != 0 &&
+      !starts_over) {
     point.origin->mark = request.mark;
     point.timestamp_ms =
         std::max(point.timestamp_ms, request.label_ms);  // a large commit has the time of its beginning

@@ -134,7 +134,8 @@ class BackupYear : public ::testing::Test {
   void start_server(const Policy& policy = {}) {
     lineage_.begin({lineage_.number().next(), 1, NodeId(1), storage::EpochStart::election},
                    node_.store().log_ends());
-    term_.emplace(node_.store(), store_, TestNode::kName, policy, lineage_);
+    term_.reset();
+    term_ = std::make_unique<SimulatedTerm>(node_.store(), store_, TestNode::kName, policy, lineage_);
     ASSERT_TRUE(term_->keeper.load(false).has_value());
   }
   void write_file(const std::string& path, std::size_t size, bool appends = false) {
@@ -276,7 +277,7 @@ class BackupYear : public ::testing::Test {
   test::TempDir directory_{test::TempDir::memory_parent()};
   PublishedFiles files_{node_.store(), directory_.file(".")};
   storage::Lineage lineage_{7, {}};
-  std::optional<SimulatedTerm> term_;
+  std::unique_ptr<SimulatedTerm> term_;
   std::map<std::string, std::uint64_t> crcs_;
   std::map<std::uint64_t, Record> records_;  ///< by the number of the point
   std::int64_t running_ms_ = 0;
@@ -400,7 +401,7 @@ TEST_F(BackupYear, UploadOfTheBusyDatabaseIsItsOwnRestorePoint) {
 TEST_F(BackupYear, SurveyMissesEachObjectThatTheLatestStateNeeds) {
   Survey survey(store_);
   const auto run = [&] {
-    return survey.run({{{TestNode::kName, *term_->uploader.head()}},
+    return survey.run({{{TestNode::kName, term_->uploader.head().value_or(DatabasePoint())}},
                        term_->tree.uploaded_identity(),
                        term_->tree.take_new_packs(),
                        true});

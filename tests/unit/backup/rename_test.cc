@@ -66,6 +66,7 @@ class BackupRename : public ::testing::Test {
   void begin_term() {
     queue_.reset();
     lineage_.begin({lineage_.number().next(), 1, local_->node_id()}, local_->log_ends());
+    if (!context_) FAIL() << "the fixture has no context";
     recorder_.emplace(*local_, *context_,
                       [this](std::int64_t, const Versions& all, const VersionRecord&, std::uint32_t) {
                         points_.push_back(all);

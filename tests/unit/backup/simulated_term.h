@@ -23,12 +23,12 @@ struct SimulatedTerm {
       const std::uint32_t mark = recorder.is_only_change(name, stop) ? keeper.next_mark(name) : 0;
       TRY(uploader.upload({0, 0, 0644, local.find(name)->identity()},
                           {.take_over = takes_over, .until = stop.txid, .mark = mark}));
-      const DatabasePoint head = *uploader.head();
+      const DatabasePoint head = uploader.head().value_or(DatabasePoint());
       const Version version{uploader.head()->txid.value(), uploader.head()->is_deletion()
                                                                ? Version::State::absent
                                                                : Version::State::present};
       recorder.reached(name, stop, uploader.uploaded() == stop.txid ? std::optional(version) : std::nullopt,
-                       mark != 0 && head.origin->mark == mark ? &head : nullptr);
+                       head.origin.value_or(Origin()).mark == mark ? mark : 0, head.timestamp_ms);
     }
     return {};
   }

@@ -327,7 +327,8 @@ TEST(LeaseConfig, S3StoreDefaultsToTheBackupsBucket) {
   EXPECT_THAT(format_errors("", finish_config(config)), IsEmpty());
   EXPECT_EQ(config.lease.s3_bucket, "bucket");
   EXPECT_EQ(config.lease.key, "app/.sluice/election");
-  EXPECT_EQ(config.lease.backup.value().options, config.backup.locations.front().options);
+  EXPECT_EQ(config.lease.backup.value_or(backup::Location()).options,
+            config.backup.locations.front().options);
 }
 
 // deploy/sluice.yml is valid, states the defaults, and names every setting.
