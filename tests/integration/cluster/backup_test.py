@@ -627,7 +627,7 @@ class History(BackupCase):
             with as_user(OTHER_USER):
                 self.assertRaises(PermissionError, open, f"{past}/{directory}/app.db", "rb")
         with as_user(OTHER_USER):
-            self.assertEqual(os.listdir(past + "/theirs"), [])
+            self.assertRaises(PermissionError, os.listdir, past + "/theirs")
             self.assertEqual(count(past + "/kept.db"), 50)
 
     def test_hot_restart_keeps_backup_and_history(self):
