@@ -269,7 +269,12 @@ Result<void> CatchUp::examine(const std::string& name) {
   if (const auto recorded = archive.recorded_head();
       recorded && (catalog.head() < *recorded || (catalog.empty() && !databases_.contains(name))))
     return vanished_error(archive.url(), recorded->value());
-  if (catalog.empty()) return {};
+  if (catalog.empty()) {
+    const std::optional<DatabasePoint> deletion = deletion_of_unknown(name);
+    MutexLock lock(mutex_);
+    if (deletion) removals_.push_back({name, catalog, *deletion});
+    return {};
+  }
   TRY_ASSIGN(DatabasePoint point, archive.read_point(*catalog.objects().rbegin()));
   TRY_ASSIGN(const bool is_superseded, supersedes(name, point));
   if (!is_superseded && !is_newer(name, point)) return check_not_missed(name, point);
@@ -279,6 +284,20 @@ Result<void> CatchUp::examine(const std::string& name) {
   MutexLock lock(mutex_);
   removals_.push_back({name, catalog, point});
   return {};
+}
+
+// The backup wins as a whole. Its last primary has listed all its databases, so it never had this one, or has
+// deleted it long ago.
+std::optional<DatabasePoint> CatchUp::deletion_of_unknown(const std::string& name) const {
+  const auto own = databases_.find(name);
+  if (scope_ != Scope::authoritative || inventory_.empty() || inventory_.contains(name) ||
+      own == databases_.end() || own->second.commit == 0)
+    return std::nullopt;
+  const DatabaseState& state = own->second;
+  const Origin origin{lineage_->cluster,     lineage_->number(), 0,
+                      state.pos.txid.next(), state.pos.checksum, {0, 0, 0, state.identity},
+                      PointKind::deletion};
+  return DatabasePoint{Txid(0), local_.clock().wall_ms(), state.page_size, state.commit, origin};
 }
 
 /// Fails if `point`, which the candidate does not take, has other content from an epoch that no member knows.
@@ -507,7 +526,7 @@ Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& cata
   const bool has_every_page =
       point.origin && !point.is_deletion() && has_same_pages(lineage_->cluster, own.pos, *point.origin);
   state.continues = state.is_partial = has_every_page;
-  if (has_every_page) return state;
+  if (has_every_page || catalog.empty()) return state;
   TRY_ASSIGN(const auto around, own.commit != 0 ? locate_own_copy(archive, catalog, name) : Neighbours());
   const auto& [before, after] = around;
   state.continues =

@@ -115,6 +115,7 @@ class CatchUp {
   /// lacks the writer's epoch.
   bool prevails(std::uint64_t cluster, Epoch epoch) const;
   bool has_database_below(const std::string& directory) const;
+  std::optional<DatabasePoint> deletion_of_unknown(const std::string& name) const;
   Result<void> check_not_missed(const std::string& name, const DatabasePoint& point) const;
   /// The last restore point up to the candidate's copy and the first one after it, as far as they exist.
   struct Neighbours {

@@ -62,28 +62,29 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
         return checked.has_error() && cancelled_ ? make_error(Errc::cancelled, "the term has ended")
                                                  : checked;
       }),
-      is_ephemeral_(options.check_lease != nullptr),
-      on_overlap_(options.on_overlap),
+      on_superseded_([notify = options.on_superseded](const std::string& cause) {
+        if (notify) notify(cause);
+      }),
       capture_(options.capture),
-      context_{
-          policy_,
-          *lineage_,
-          renames_,
-          local.clock(),
-          {local.tmp_dir(), [this] { return cancelled_.load(); }, options.has_quorum_commits},
-          [this](const std::string& name, const DatabasePoint& point) {
-            return report_discarded(name, point);
-          },
-          [this](const std::string& name, Checksum checksum) { return was_recovered(name, checksum); },
-          [this](const std::string& name, Txid txid) { return await_files_of(name, txid); },
-          [this](FunctionRef<Result<void>()> write) { return write_large(write); },
-          waiters_.get(),
-          [this](const std::string& name) {
-            return std::max(heartbeats_.stored_end(name), history_.highest_version(name));
-          },
-          options.is_fenced_by_lease,
-          [this](const std::string& name, std::int64_t time_ms) { return stop_if_overlap(name, time_ms); }},
+      context_{policy_,
+               *lineage_,
+               renames_,
+               local.clock(),
+               {local.tmp_dir(), [this] { return cancelled_.load(); }, options.has_quorum_commits},
+               [this](const std::string& name, const DatabasePoint& point) {
+                 return report_discarded(name, point);
+               },
+               [this](const std::string& name, Checksum checksum) { return was_recovered(name, checksum); },
+               [this](const std::string& name, Txid txid) { return await_files_of(name, txid); },
+               [this](FunctionRef<Result<void>()> write) { return write_large(write); },
+               waiters_.get(),
+               [this](const std::string& name) {
+                 return std::max(heartbeats_.stored_end(name), history_.highest_version(name));
+               },
+               options.is_fenced_by_lease,
+               on_superseded_},
       board_(remote_->url(), local.clock()),
+      ownership_(*remote_, local, options.claimant, Ownership::Standing::leading),
       uploads_(local, *remote_, context_, recorder_, board_,
                {[this] { return prepare(); }, [this](const std::string& name) { uploaded(name); },
                 [this](const std::string& name) { changed(name); },
@@ -236,73 +237,29 @@ Result<void> Destination::report_discarded(const std::string& name, const Databa
   return add_discarded_point(*remote_, kept);
 }
 
-Result<const RecoveredStates*> Destination::recovered_states() {
+Result<bool> Destination::was_recovered(const std::string& name, Checksum checksum) {
+  MutexLock lock(recovered_mutex_);
   if (!recovered_) {
     TRY_ASSIGN(recovered_, read_recovered_states(*remote_, *lineage_));
   }
-  return &*recovered_;
+  return recovered_->contains({storage::log_key(name), checksum});
 }
 
-Result<bool> Destination::was_recovered(const std::string& name, Checksum checksum) {
-  MutexLock lock(recovered_mutex_);
-  TRY_ASSIGN(const RecoveredStates* const states, recovered_states());
-  return states->contains({storage::log_key(name), checksum});
+/// Reports another owner, and returns that as the refusal of an upload.
+Result<void> Destination::note_ownership(Result<void> held) {
+  if (held.has_value() || !is_owned_elsewhere(held.error())) return held;
+  on_superseded_(held.error().message);
+  return make_error(
+      Errc::position,
+      held.error().message +
+          "; use another URL, or stop that server and run `sluice repair backup` to continue it "
+          "with this node's data");
 }
 
-Result<bool> Destination::has_recovered_anything() {
-  MutexLock lock(recovered_mutex_);
-  TRY_ASSIGN(const RecoveredStates* const states, recovered_states());
-  return !states->empty();
-}
-
-// An old point of a name that the recovery has left out shows no overlap: the operator has put another copy
-// there.
-Result<bool> Destination::stop_if_overlap(const std::string& name, std::int64_t time_ms) {
-  if (!on_overlap_) return false;
-  if (is_ephemeral_) {  // it can keep nothing that the backup refuses
-    on_overlap_();
-    return true;
-  }
-  MutexLock lock(recovered_mutex_);
-  TRY_ASSIGN(const RecoveredStates* const states, recovered_states());
-  const auto first = states->lower_bound({storage::log_key(name), Checksum{}});
-  const bool is_recovered = first != states->end() && first->first == storage::log_key(name);
-  const bool is_overlap = is_recovered || (!states->empty() && time_ms >= started_ms_);
-  if (is_overlap) on_overlap_();
-  return is_overlap;
-}
-
-bool Destination::is_foreign(const DatabasePoint& head) const {
-  return !head.is_deletion() && (!head.origin || head.origin->cluster != lineage_->cluster);
-}
-
-// Until this node's first upload, the server whose backup it has recovered can continue that backup. This
-// node would notice that only after it has accepted a commit. Deploys overlap soon after the start, so the
-// checks become rarer with time: about 500 on the first day.
-Result<void> Destination::watch_writers() {
-  constexpr std::size_t kWatchedDatabases = 8;
-  TRY_ASSIGN(const bool is_recovered, has_recovered_anything());
-  if (!is_recovered) return {};
-  std::vector<std::pair<std::string, DatabasePoint>> heads;
-  for (const auto& [name, head] : uploads_.heads())
-    if (is_foreign(head)) heads.emplace_back(name, head);
-  std::ranges::sort(heads, std::greater(), [](const auto& one) { return one.second.timestamp_ms; });
-  heads.resize(std::min(heads.size(), kWatchedDatabases));
-  for (const auto& [name, head] : heads) {
-    TRY_ASSIGN(const Catalog later, Archive(*remote_, name).list_uploads_after(head.txid));
-    if (!later.empty()) uploads_.request(name, {.check = true});
-  }
-  if (tree_.has_foreign_head()) {
-    TRY_ASSIGN(const bool has_been_continued, tree_.has_been_continued());
-    if (has_been_continued) ignore_error(save_tree({.check = true}, nullptr), "the next upload tries again");
-  }
-  if (!heads.empty() || tree_.has_foreign_head()) schedule(Chore::watch_writers, watch_interval());
-  return {};
-}
-
-Duration Destination::watch_interval() const {
-  return std::max<Duration>(std::chrono::seconds(1),
-                            milliseconds(local_.clock().wall_ms() - started_ms_) / 60);
+// A successor may have read the backup already, and would then lack whatever this node adds.
+Result<void> Destination::check_may_write() {
+  TRY(check_lease_());
+  return note_ownership(ownership_.hold());
 }
 
 std::vector<std::string> Destination::names_of(const std::string& name) const {
@@ -315,11 +272,12 @@ std::vector<std::string> Destination::names_of(const std::string& name) const {
 
 /// While the store fails, the uploads of many databases share one attempt.
 Result<void> Destination::prepare() {
-  // The successor may have read the backup already, and would then lack whatever this node adds.
   TRY(check_lease_());
   MutexLock lock(prepare_mutex_);
-  if (prepared_.has_value() || monotonic_now() < prepare_again_) return prepared_;
+  if (prepared_.has_error() && monotonic_now() < prepare_again_) return prepared_;
+  if (prepared_.has_value()) return check_may_write();
   prepared_ = remote_->prepare_for_writing();
+  if (prepared_.has_value()) prepared_ = check_may_write();
   const Result<bool> has_objects =
       prepared_.has_value() ? heartbeats_.begin(initial_databases_) : prepared_.error();
   prepared_ = has_objects.has_value() ? history_.load(*has_objects) : has_objects.error();
@@ -416,6 +374,12 @@ std::set<std::string> Destination::find_intact(ObjectStore& listed, const Heads&
 Destination::Outcomes Destination::upload_now(const std::string& name, const UploadRequest& request,
                                               const Cancelled& cancelled) {
   if (request.take_over) {  // it can remove the cause of a failed verification
+    const Result<void> taken =
+        await_decision([this] { return ownership_.take_over(); },
+                       [&](const std::string&) { return !cancelled_ && !cancelled(); });
+    if (taken.has_error()) return {{name, taken.error()}};
+    MutexLock lock(prepare_mutex_);
+    prepare_again_ = {};
     verify_retries_ = 0;
     schedule(Chore::verify_again, std::chrono::seconds(1));
   }
@@ -491,10 +455,7 @@ void Destination::schedule_maintenance(const std::string& name, std::int64_t wal
 
 // Only uploads within one interval of level 1 can be merged soon.
 void Destination::uploaded(const std::string& name) {
-  if (const auto head = uploads_.head(name)) {
-    note_end(name, end_of_database(*head));
-    if (on_overlap_ && is_foreign(*head)) schedule(Chore::watch_writers, watch_interval());
-  }
+  if (const auto head = uploads_.head(name)) note_end(name, end_of_database(*head));
   const std::int64_t now_ms = local_.clock().wall_ms();
   const std::int64_t interval_ms = policy_.compaction_intervals_ms[0];
   const std::int64_t previous_ms = maintained(name).uploaded_ms.exchange(now_ms);
@@ -509,7 +470,7 @@ void Destination::uploaded(const std::string& name) {
 void Destination::maintain(const std::string& name) {
   // The backup may be another node's now. The next successful upload schedules the maintenance again.
   if (local_.find(name) != nullptr && !uploads_.allows_maintenance(name)) return;
-  if (check_lease_().has_error()) return maintenance_.schedule(name, deadline_in(kChoreRetry));
+  if (check_may_write().has_error()) return maintenance_.schedule(name, deadline_in(kChoreRetry));
   Maintained& entry = maintained(name);
   MutexLock lock(entry.mutex);
   const Result<std::int64_t> due_ms = entry.maintainer.run();
@@ -668,9 +629,12 @@ void Destination::schedule(Chore chore, Duration delay) {
   chores_.schedule(std::string(1, static_cast<char>(chore)), deadline_in(delay));
 }
 
-// A failed heartbeat loses no data, and the followers report it.
+// A failed heartbeat loses no data. The followers report it, and each upload then checks the owner.
 void Destination::beat() {
-  const bool has_beaten = write_heartbeat(HeartbeatWriter::When::always).has_value();
+  const MonotonicTime began = local_.clock().now();
+  const bool has_beaten = prepare().has_value() && note_ownership(ownership_.confirm()).has_value() &&
+                          write_heartbeat(HeartbeatWriter::When::always).has_value();
+  if (has_beaten) ownership_.note_heartbeat(began);
   schedule(Chore::heartbeat, milliseconds(policy_.heartbeat_interval_ms() / (has_beaten ? 1 : 10)));
 }
 
@@ -749,15 +713,14 @@ void Destination::run_chore(Chore chore) {
   Result<void> done = chore == Chore::expire_tree ? Result<void>() : prepare();
   if (done.has_error() && chore == Chore::save_tree) note_tree_outcome(done);
   if (done.has_value())
-    done = chore == Chore::save_tree       ? save_tree({}, nullptr)
-           : chore == Chore::save_history  ? save_history()
-           : chore == Chore::compact_tree  ? compact_tree()
-           : chore == Chore::expire_tree   ? expire_tree()
-           : chore == Chore::find_absent   ? find_absent()
-           : chore == Chore::verify_again  ? verify_again()
-           : chore == Chore::watch_writers ? watch_writers()
-           : chore == Chore::survey        ? survey()
-                                           : verify_if_due();
+    done = chore == Chore::save_tree      ? save_tree({}, nullptr)
+           : chore == Chore::save_history ? save_history()
+           : chore == Chore::compact_tree ? compact_tree()
+           : chore == Chore::expire_tree  ? expire_tree()
+           : chore == Chore::find_absent  ? find_absent()
+           : chore == Chore::verify_again ? verify_again()
+           : chore == Chore::survey       ? survey()
+                                          : verify_if_due();
   board_.report(chore == Chore::save_tree ? StatusBoard::Work::upload : StatusBoard::Work::maintenance,
                 chore == Chore::compact_tree   ? kTreeDirectory
                 : chore == Chore::survey       ? kInternalDirectory
@@ -834,7 +797,6 @@ Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outc
   if (head.has_error() && head.error().code == Errc::no_space) schedule_tree_expiry();
   TRY(head);
   files_uploaded();
-  if (on_overlap_ && tree_.has_foreign_head()) schedule(Chore::watch_writers, watch_interval());
   if (waiters_ != nullptr) {
     TRY(await_attributes());
     waiters_->uploaded_manifest(std::min(end, tree_.uploaded_end()));
@@ -930,7 +892,7 @@ void Destination::schedule_tree_expiry() {
 }
 
 Result<void> Destination::expire_tree() {
-  TRY(check_lease_());
+  TRY(check_may_write());
   TRY_ASSIGN(const bool has_more, tree_maintainer_.expire());
   if (has_more) schedule(Chore::compact_tree, Duration::zero());  // a snapshot can be due because of its age
   if (!tree_.has_foreign_head()) has_expired_tree_ = true;
@@ -1045,7 +1007,7 @@ Result<std::optional<DatabasePoint>> Destination::delete_if_lost(const std::stri
   TRY_ASSIGN(const bool is_recovered, was_recovered(name, origin.checksum));
   if (!is_earlier && !is_recovered) return nothing;
   const bool is_discarded =
-      !lineage_->is_static() && (is_recovered || origin.epoch >= lineage_->epochs.front().number);
+      is_recovered || (!lineage_->is_static() && origin.epoch >= lineage_->epochs.front().number);
   if (!is_discarded && !take_over) {
     if (head.timestamp_ms >= oldest_report_ms())
       board_.report_discarded({name, head.timestamp_ms, head.timestamp_ms});

@@ -12,6 +12,7 @@
 #include "backup/maintenance/survey.h"
 #include "backup/maintenance/tree_maintainer.h"
 #include "backup/maintenance/verification.h"
+#include "backup/owner/ownership.h"
 #include "backup/store/listed_store.h"
 #include "backup/upload/heartbeat_writer.h"
 #include "backup/upload/tree_uploader.h"
@@ -37,9 +38,9 @@ class Destination {
     bool is_fenced_by_lease = false;           ///< see UploadContext
     /// If set, no upload or maintenance begins while it returns an error. Does not block.
     std::function<Result<void>()> check_lease{};
-    /// If set, it is called when another server has continued a backup that this node has recovered. The
-    /// destination then also watches for that. Does not block.
-    std::function<void()> on_overlap{};
+    Claimant claimant{};
+    /// If set, it learns that the backup has another owner or a newer state. Does not block.
+    std::function<void(const std::string& cause)> on_superseded{};
     /// If set, it logs the commits that capture has not seen yet, so that a restore point has them. Blocks.
     std::function<void()> capture{};
   };
@@ -80,6 +81,9 @@ class Destination {
   Result<void> store_settings(const std::string& key, ByteView content);
   /// Gives the last restore point's state a name. Errc::exists if that is taken. Call sync() first. Blocks.
   Result<void> add_named_point(const std::string& name);
+  /// Keeps the restore point with this label for the continuous period. Errc::not_found if it has expired.
+  /// Blocks.
+  Result<void> pin_point(std::int64_t time_ms);
   /// Returns false if there is no such point. Blocks.
   Result<bool> remove_named_point(const std::string& name);
   /// Returns the points that a retention as short as this node's settings removes. Unless `is_dry_run`, it
@@ -95,6 +99,8 @@ class Destination {
   bool lacks_confirmed_changes() const { return waiters_ == nullptr && status().lag_ms > 0; }
   bool has_failing_upload() const { return !board_.failing(StatusBoard::Work::upload).empty(); }
 
+  /// Lets a successor take over at once. Call it after the last upload. Blocks.
+  Result<void> release() { return ownership_.release(); }
   /// Ends all work without waiting for it.
   void cancel();
   BackupStatus status() const;
@@ -122,7 +128,6 @@ class Destination {
     find_absent,
     verify,
     verify_again,
-    watch_writers,
     survey,
     heartbeat
   };
@@ -140,12 +145,8 @@ class Destination {
   Result<void> report_discarded(const std::string& name, const DatabasePoint& point);
   BarrierToken start_of_term() const;
   Result<bool> was_recovered(const std::string& name, Checksum checksum) EXCLUDES(recovered_mutex_);
-  Result<bool> has_recovered_anything() EXCLUDES(recovered_mutex_);
-  Result<const RecoveredStates*> recovered_states() REQUIRES(recovered_mutex_);
-  Result<bool> stop_if_overlap(const std::string& name, std::int64_t time_ms) EXCLUDES(recovered_mutex_);
-  bool is_foreign(const DatabasePoint& head) const;
-  Result<void> watch_writers();
-  Duration watch_interval() const;
+  Result<void> note_ownership(Result<void> held);
+  Result<void> check_may_write();
   Result<void> prepare() EXCLUDES(prepare_mutex_);
   bool takes_writes();
   Maintained& maintained(const std::string& name) EXCLUDES(maintained_mutex_);
@@ -210,8 +211,7 @@ class Destination {
   const FileCheck file_check_;
   const std::shared_ptr<UploadWaiters> waiters_;
   const std::function<Result<void>()> check_lease_;
-  const bool is_ephemeral_;
-  const std::function<void()> on_overlap_;
+  const std::function<void(const std::string&)> on_superseded_;
   const std::function<void()> capture_;
   const std::shared_ptr<const storage::Lineage> lineage_ = local_.epochs().lineage();
   std::atomic<bool> cancelled_{false};
@@ -222,6 +222,7 @@ class Destination {
   const std::vector<std::string> initial_databases_ =
       names_of("");  ///< the databases at the start of the term
   StatusBoard board_;
+  Ownership ownership_;
 
   Mutex prepare_mutex_{"Destination.prepare"};
   Result<void> prepared_ GUARDED_BY(prepare_mutex_) = make_error(Errc::unavailable, "");

@@ -161,7 +161,8 @@ Result<void> Destination::record_barrier(const BarrierToken& token) {
                                                                                          : written;
 }
 
-/// False for a node that has recovered the backup and not changed it, which may be a rehearsal.
+/// False for a node that has recovered the backup and not changed it. Its former owner can still return to
+/// it.
 bool Destination::has_own_uploads() const {
   return (tree_.uploaded_identity() != 0 && !tree_.has_foreign_head()) ||
          std::ranges::any_of(uploads_.heads(), [this](const auto& head) {
@@ -250,6 +251,15 @@ Result<void> Destination::add_named_point(const std::string& name) {
                                                  " is still being restored, or cannot be backed up, so the "
                                                  "point would lack it; see `sluice status`");
     history.add({.time_ms = local_.clock().wall_ms(), .name = name}, all);
+    return {};
+  });
+}
+
+Result<void> Destination::pin_point(std::int64_t time_ms) {
+  return edit_history([time_ms](History& history) -> Result<void> {
+    if (!std::ranges::contains(history.points, time_ms, &RestorePoint::time_ms))
+      return make_error(Errc::not_found, "the restore point of " + format_utc(time_ms) + " has expired");
+    for (RestorePoint& point : history.points) point.is_pinned = point.is_pinned || point.time_ms == time_ms;
     return {};
   });
 }

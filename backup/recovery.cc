@@ -1,11 +1,13 @@
 #include "backup/recovery.h"
 
 #include <algorithm>
+#include <ranges>
 #include <sstream>
 
 #include "backup/archive/heartbeat.h"
 #include "backup/archive/recovered_states.h"
 #include "backup/archive/unknown_objects.h"
+#include "backup/restore/later_commits.h"
 #include "backup/restore/moment.h"
 #include "backup/restore/partial_file.h"
 #include "backup/restore/tree_download.h"
@@ -38,16 +40,14 @@ std::string deferred_list_path(const storage::Store& local) {
   return staging_dir(local) + "/deferred";
 }
 
-// A recovery takes the latest commits all the same, because nothing could bring them back once it has gone
-// on.
-Result<void> warn_of_unfinished_upload(ObjectStore& store) {
-  TRY_ASSIGN(const std::optional<History> history, if_intact(read_history(store)));
-  if (history && history->has_unfinished_upload && !history->points.empty())
-    LOG_WARN(
-        "a large upload to {} had not finished, so the databases and the files may not be from one moment; "
-        "{} returns to the last complete state",
-        store.url(), cited_command("sluice undo {}", format_utc(history->points.back().time_ms)));
-  return {};
+std::vector<std::unique_ptr<Ownership>> ownerships_of(
+    const std::vector<std::unique_ptr<ObjectStore>>& remotes, const storage::Store& local,
+    const Claimant& claimant) {
+  std::vector<std::unique_ptr<Ownership>> all;
+  all.reserve(remotes.size());
+  for (const auto& remote : remotes)
+    all.push_back(std::make_unique<Ownership>(*remote, local, claimant, Ownership::Standing::starting));
+  return all;
 }
 
 }  // namespace
@@ -153,11 +153,13 @@ bool Recovery::is_needed(const storage::Store& local) {
          std::ranges::all_of(databases, [](const auto& database) { return database->pos().txid == Txid(0); });
 }
 
-Recovery::Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes,
+Recovery::Recovery(storage::Store& local, const Claimant& claimant,
+                   std::vector<std::unique_ptr<ObjectStore>> remotes,
                    std::unique_ptr<ObjectStore> restore_from, storage::LocalPatterns excluded,
                    std::optional<std::int64_t> restore_time_ms)
     : local_(local),
       remotes_(std::move(remotes)),
+      ownerships_(ownerships_of(remotes_, local, claimant)),
       restore_from_(std::move(restore_from)),
       excluded_(std::move(excluded)),
       restore_time_ms_(restore_time_ms),
@@ -208,13 +210,16 @@ void Recovery::run() {
       changed_.notify_all();
       return;
     }
-    has_failed_ = true;
+    const bool awaits_owner = done.error().code == Errc::busy;
+    has_failed_ = has_failed_ || !awaits_owner;
     const bool has_files = !value_or(local_.fs().list(local_.fs_dir()), {}, "only for a message").empty();
     activity_ = (has_files ? "this node keeps its files in " + local_.fs_dir() + ", but first"
                            : "this node has no data and") +
                 " waits for its backup: " + done.error().message;
-    if (std::exchange(last_code, done.error().code) != done.error().code ||
-        attempt % kAttemptsPerLogLine == 0)
+    const bool is_logged = std::exchange(last_code, done.error().code) != done.error().code ||
+                           attempt % kAttemptsPerLogLine == 0;
+    if (is_logged && awaits_owner) LOG_INFO("{}", activity_);
+    if (is_logged && !awaits_owner)
       LOG_ERROR("{}; to start empty instead, remove {}", activity_,
                 restore_from_ != nullptr ? "--restore-from and --backup" : "--backup");
     const MonotonicTime until = deadline_in(
@@ -244,8 +249,10 @@ Result<void> Recovery::choose_stores() {
   };
   stores_.clear();
   bool has_no_backup = restore_from_ != nullptr;
-  for (const auto& remote : remotes_) {
+  for (const auto& [remote, ownership] : std::views::zip(remotes_, ownerships_)) {
     Result<void> prepared = remote->prepare_for_writing();
+    if (prepared.has_value()) prepared = ownership->take_over();
+    if (prepared.has_error() && is_owned_elsewhere(prepared.error())) return prepared;
     if (prepared.has_value()) prepared = load_inventory(*remote);
     const Result<bool> found = prepared.has_error() ? prepared.error()
                                : has_no_backup      ? has_backup(*remote)
@@ -266,7 +273,7 @@ Result<void> Recovery::choose_stores() {
 }
 
 Result<void> Recovery::choose_moment() {
-  if (!restore_time_ms_ || !uses_restore_from()) return {};
+  if (!restore_time_ms_ || !uses_restore_from()) return choose_latest_state();
   TRY_ASSIGN(const History history, read_history(*restore_from_));
   const auto moment = Moment::at(history, *restore_time_ms_);
   if (moment.has_error()) return with_context("correct --restore-timestamp", moment.error());
@@ -274,6 +281,40 @@ Result<void> Recovery::choose_moment() {
   moment_ = *moment;
   LOG_INFO("restoring {} as it was at {}", restore_from_->url(), format_utc(moment_.time_ms()));
   return {};
+}
+
+// A restore point belongs to one store, so the others cannot help with it.
+Result<void> Recovery::choose_latest_state() {
+  std::optional<std::tuple<std::int64_t, Moment, ObjectStore*>> newest;
+  for (ObjectStore* const store : stores_) {
+    TRY_ASSIGN(const std::optional<History> history, if_intact(read_history(*store)));
+    if (history && !history->points.empty() && (!newest || history->points.back().time_ms > get<0>(*newest)))
+      newest.emplace(history->points.back().time_ms, Moment::latest(*history), store);
+  }
+  const Moment moment = newest ? get<1>(*newest) : Moment();
+  if (moment.time_ms() != moment_.time_ms()) {
+    staged_.clear();
+    tree_states_.reset();
+  }
+  moment_ = moment;
+  if (!newest || moment_.is_latest()) return {};
+  LOG_WARN("a large upload to {} had not finished, so this restores {}, the last complete state",
+           get<2>(*newest)->url(), format_utc(moment_.time_ms()));
+  if (uses_restore_from()) return {};
+  for (const auto& remote : remotes_) {
+    TRY_ASSIGN(RecoveredStates kept, keep_later_commits(*remote, local_.clock().wall_ms()));
+    earlier_states_.merge(kept);
+  }
+  stores_ = {get<2>(*newest)};
+  return {};
+}
+
+/// Unless the user has chosen the time, a database that the restore point could not name gets its last
+/// upload.
+Result<Target> Recovery::target_of(const std::string& name) const {
+  Result<Target> target = moment_.target_of(name);
+  const bool is_chosen = restore_time_ms_ && uses_restore_from();
+  return target.has_error() && target.error().code == Errc::io && !is_chosen ? Target(Latest{}) : target;
 }
 
 Archive Recovery::archive_of(ObjectStore* remote, const std::string& name) const {
@@ -286,7 +327,7 @@ Result<std::optional<Recovery::Source>> Recovery::find_source(const std::string&
   const Archive archive = archive_of(remote, name);
   const std::optional<Source> damaged = Source{remote, std::nullopt};
   if (!moment_.is_latest()) {
-    const auto target = moment_.target_of(name);
+    const auto target = target_of(name);
     if (target.has_error()) return target.error().code == Errc::not_found ? std::nullopt : damaged;
     const auto plan = RestorePlanner(archive, *target).plan();
     if (plan.has_value()) return std::optional(Source{remote, plan->point});
@@ -347,14 +388,15 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
   return sources;
 }
 
-// Defers nothing from --restore-from, because a later download could refer to files that this node lacks
-// (I18). Defers no point of Litestream, because record_states() needs a checksum.
+// Defers nothing from --restore-from or from a restore point, because a later download could refer to files
+// that this node lacks (I18). Defers no point of Litestream, because record_states() needs a checksum.
 void Recovery::defer_if_large(std::vector<std::pair<std::string, Sources>>& missing) {
   deferred_.clear();
   std::uint64_t bytes = 0;
   for (const auto& [name, sources] : missing)
     bytes += sources.front().head ? sources.front().head->size_bytes() : 0;
-  if (uses_restore_from() || (missing.size() < kManyDatabases && bytes < kManyBytes)) return;
+  if (uses_restore_from() || !moment_.is_latest() || (missing.size() < kManyDatabases && bytes < kManyBytes))
+    return;
   for (const auto& [name, sources] : missing)
     if (sources.front().head && sources.front().head->origin) deferred_.emplace(name, sources.front());
   std::erase_if(missing, [this](const auto& database) { return deferred_.contains(database.first); });
@@ -372,7 +414,7 @@ Result<void> Recovery::download() {
     if (!is_deleted && !staged_.contains(name) && !is_present(name))
       missing.emplace_back(name, std::move(candidates));
   }
-  if (!moment_.is_latest() && databases == 0) {
+  if (restore_time_ms_ && uses_restore_from() && databases == 0) {
     Tree tree;
     TRY(moment_.read_files(*restore_from_, tree, {}));
     if (tree.entries.size() == tree.entries.count(""))
@@ -426,7 +468,6 @@ Result<void> Recovery::download_tree() {
   for (ObjectStore* const remote : stores_) {
     Tree& tree = trees.emplace_back(remote, Tree()).second;
     TRY(moment_.read_files(*remote, tree, inventories_.at(remote)));
-    if (moment_.is_latest()) TRY(warn_of_unfinished_upload(*remote));
     states.emplace(storage::log_key(""), tree.identity());
   }
   std::ranges::stable_sort(trees, std::greater(), [](const auto& one) {
@@ -526,7 +567,7 @@ Result<Replayed> Recovery::download_database(const std::string& name, const Sour
     set_activity(fmt::format("restoring {}: {} %", name, done * 100 / total));
     return Result<void>();
   };
-  const Result<Target> target = moment_.target_of(name);
+  const Result<Target> target = target_of(name);
   if (target.has_error()) return make_error(Errc::corrupt, target.error().message);
   auto replayed = download_latest(local_, name, archives, {*target, parallelism, show_progress});
   if (moment_.is_latest()) return replayed;

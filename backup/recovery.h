@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "backup/archive/recovered_states.h"
+#include "backup/owner/ownership.h"
 #include "backup/restore/moment.h"
 #include "backup/restore/replay.h"
 #include "backup/store/object_store.h"
@@ -58,7 +59,8 @@ class Recovery {
   /// Begins the download. With several stores, each database comes from the one with its latest state. If
   /// none has a backup, everything comes from `restore_from`, which is only read, and may be nullptr. It is
   /// restored to the restore point for `restore_time_ms`, if that is set.
-  Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes,
+  /// `claimant` first takes `remotes` over, and waits while they have a running owner.
+  Recovery(storage::Store& local, const Claimant& claimant, std::vector<std::unique_ptr<ObjectStore>> remotes,
            std::unique_ptr<ObjectStore> restore_from = nullptr, storage::LocalPatterns excluded = {},
            std::optional<std::int64_t> restore_time_ms = std::nullopt);
   /// Cancels the download.
@@ -87,6 +89,8 @@ class Recovery {
   void run() EXCLUDES(mutex_);
   Result<void> choose_stores();
   Result<void> choose_moment();
+  Result<void> choose_latest_state();
+  Result<Target> target_of(const std::string& name) const;
   bool uses_restore_from() const { return stores_.front() == restore_from_.get(); }
   Archive archive_of(ObjectStore* remote, const std::string& name) const;
   Result<void> download();
@@ -107,6 +111,7 @@ class Recovery {
 
   storage::Store& local_;
   const std::vector<std::unique_ptr<ObjectStore>> remotes_;
+  const std::vector<std::unique_ptr<Ownership>> ownerships_;  ///< of remotes_
   const std::unique_ptr<ObjectStore> restore_from_;
   const storage::LocalPatterns excluded_;
   const std::optional<std::int64_t> restore_time_ms_;
@@ -119,7 +124,7 @@ class Recovery {
   // The thread owns these until the state is `downloaded`.
   std::vector<ObjectStore*> stores_;  ///< remotes_, or else restore_from_
   std::map<ObjectStore*, Inventory> inventories_;
-  Moment moment_;  ///< found for restore_time_ms_
+  Moment moment_;
   storage::ManifestEntries tree_;
   storage::ManifestEntries damaged_files_;      ///< no store has their content
   std::optional<RecoveredStates> tree_states_;  ///< set once tree_ is complete

@@ -335,7 +335,10 @@ Result<bool> generate_backup_key(const BackupArguments& a) {
 }
 
 Result<bool> run_on_primary(const BackupArguments& a, const std::string& action, const char* success) {
-  TRY_ASSIGN(const ApiClient client, host::primary_client(a));
+  // A server that has lost its backup has stepped down, and knows no primary.
+  TRY_ASSIGN(const ApiClient own, host::make_client(a));
+  TRY_ASSIGN(const auto status, action == "take-over" ? host::get_status(own) : boost::json::object());
+  TRY_ASSIGN(const ApiClient client, status.contains("overlap") ? own : host::primary_client(a));
   TRY_ASSIGN(const auto outcomes, host::post_backup_action(client, action, a.source));
   // A node with a mistyped URL starts empty, and its empty backup must not pass for the intended one.
   if (outcomes.empty() && action == "verify")

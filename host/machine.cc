@@ -2,6 +2,7 @@
 
 #include "backup/archive/archive.h"
 #include "backup/archive/tree.h"
+#include "backup/owner/owner_watch.h"
 #include "base/command_text.h"
 #include "base/mounts.h"
 #include "config/environment_file.h"
@@ -43,6 +44,21 @@ Result<bool> LocalMachine::has_backup(const Config& config) {
   if (directories.has_error()) return with_context(location.url(), directories.error());
   return std::ranges::any_of(
       *directories, [](const std::string& name) { return name + "/" != backup::kInternalDirectory; });
+}
+
+Result<void> LocalMachine::check_owner_has_ended(const Config& config) {
+  TRY(use_credentials_file(config.backup.credentials_file));
+  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(config.backup.key_file));
+  TRY_ASSIGN(const auto store, backup::open_store(config.backup.locations.front(), kCommandAttempts, keys));
+  backup::OwnerWatch watch(*store, system_clock());
+  const auto attempt = [&]() -> Result<void> {
+    TRY_ASSIGN(const backup::Claim claim, backup::read_claim(*store));
+    return watch.check_ended(claim);
+  };
+  return backup::await_decision(attempt, [has_said = false](const std::string& reason) mutable {
+    if (!std::exchange(has_said, true)) print_line("waiting: " + reason);
+    return true;
+  });
 }
 
 Result<backup::Settings> LocalMachine::stored_settings(const Config& config) {

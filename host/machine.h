@@ -25,6 +25,8 @@ class Machine {
   virtual Result<void> check_network(const Config& config) = 0;
   /// True if the first backup of `config` has data.
   virtual Result<bool> has_backup(const Config& config) = 0;
+  /// Fails if the owner of that backup is running. Waits until that is known.
+  virtual Result<void> check_owner_has_ended(const Config& config) = 0;
   /// The application's latest settings in that backup.
   virtual Result<backup::Settings> stored_settings(const Config& config) = 0;
   /// Asks the member at `url` for the "UID:GID" of its service, with the secrets of `config`.
@@ -39,6 +41,7 @@ class LocalMachine : public Machine {
   Result<std::unique_ptr<NodeApi>> connect(const Instance& instance) override;
   Result<void> announce(Step step, const Config& config) override;
   Result<bool> has_backup(const Config& config) override;
+  Result<void> check_owner_has_ended(const Config& config) override;
   Result<backup::Settings> stored_settings(const Config& config) override;
   Result<std::string> service_user_of(const std::string& url, const Config& config) override;
 

@@ -308,6 +308,7 @@ Result<void> observe_plain_directory(Machine& machine, const ProtectArguments& a
           .starts_with('1');
   TRY(plan_protect(facts));  // its refusals say more than the errors of a missing key below
   TRY(machine.check_network(checked));
+  if (facts.has_backup && facts.is_alone && !facts.has_node_data) TRY(machine.check_owner_has_ended(checked));
   return path_exists(config.mountpoint) ? directory.check_unused(config.services) : Result<void>();
 }
 

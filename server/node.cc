@@ -27,7 +27,7 @@
 #include "server/api/election_rpc.h"
 #include "server/backup/application_record.h"
 #include "server/backup/node_backup.h"
-#include "server/backup/overlap_guard.h"
+#include "server/backup/owner_guard.h"
 #include "server/maintenance/backing_check.h"
 #include "server/maintenance/maintenance.h"
 #include "server/maintenance/scrub.h"
@@ -157,6 +157,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Result<bool> start_application_manually(StopPurpose ended) override;
   Result<std::string> application_user() const override;
   void limit_last_upload() override { backup_->limit_last_upload(); }
+  Result<std::shared_ptr<void>> begin_take_over(const std::function<bool()>& cancelled) override;
   Result<BarrierToken> issue_barrier() override;
   Result<void> check_barrier(BarrierToken token) override;
   bool prepares_application() const override { return application_->is_preparing(); }
@@ -185,11 +186,15 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Result<void> check_backing_tree(std::optional<Role> static_role, std::map<std::string, Error>& refused);
   void recover_manifest(std::optional<Role> static_role, bool lost_files);
   Result<std::optional<Role>> take_static_role();
+  bool needs_recovery() const;
+  bool report_wait(const std::string& activity, const std::function<bool()>& keep_waiting);
+  Result<void> check_ownership(const std::function<bool()>& keep_waiting);
   Result<void> recover_from_backup(const std::function<bool()>& keep_waiting);
   void observe_store();
   void role_changed(const std::shared_ptr<ServingRole>& role);
   NodeBackup::Term backup_term(const std::shared_ptr<PrimaryRole>& primary);
-  OverlapGuard::Actions overlap_actions();
+  void give_up_backup();
+  backup::Claimant claimant() const;
   Result<void> begin_static_epoch();
   Result<void> start_primary(const storage::RecoveryPlan& plan);
   Result<void> start_replica(const storage::RecoveryPlan& plan,
@@ -262,7 +267,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   std::unique_ptr<NodeApplication> application_;
   std::unique_ptr<Elector> elector_;  // unless the lease is static
   std::unique_ptr<fuse::Mount> mount_;
-  std::unique_ptr<OverlapGuard> overlap_;
+  std::unique_ptr<OwnerGuard> owner_guard_;
   Api api_{*this, access_, config_.name};
   Scheduler maintenance_{"maintenance", 1, [this](const std::string&) { maintain(); }};
   Scrubber scrubber_;
@@ -315,8 +320,11 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   // After a hot restart, the mount goes on with a failing backup.
   Result<backup::Keys> keys = backup::read_key_file(config_.backup.key_file);
   if (!is_hot_restart_) TRY(keys);
-  TRY_ASSIGN(backup_, NodeBackup::create(config_.backup, std::move(keys), *store_));
-  overlap_ = std::make_unique<OverlapGuard>(*backup_, overlap_actions());
+  TRY_ASSIGN(backup_, NodeBackup::create(config_.backup, std::move(keys), *store_, claimant()));
+  owner_guard_ = std::make_unique<OwnerGuard>(
+      store_->fs(), config_.lease.elects() ? "" : store_->data_dir() + "/superseded",
+      backup_->is_configured() && !config_.is_replica() ? config_.backup.locations.front().url() : "",
+      [this] { give_up_backup(); });
   if (!is_hot_restart_) {
     TRY_ASSIGN(is_copy_, storage::renew_id_if_copied(*store_));
   }
@@ -348,6 +356,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   TRY_ASSIGN(const std::vector<std::string> undecided_files, storage::adopt_files(*store_, is_hot_restart_));
   TRY(storage::recover_renames(*store_));
   TRY(storage::complete_recorded_rename(*store_, is_hot_restart_));
+  if (!is_hot_restart_) TRY(check_ownership(keep_waiting));
   TRY_ASSIGN(const auto static_role, take_static_role());
   using Trigger = storage::RecoveryTrigger;
   const Trigger trigger = is_hot_restart_ ? Trigger::hot_restart : Trigger::cold_start;
@@ -543,25 +552,77 @@ NodeBackup::Term NodeImpl::backup_term(const std::shared_ptr<PrimaryRole>& prima
   }
   if (config_.ephemeral) term.check_lease = [this] { return elector_->check_may_upload(); };
   // A cluster with lasting disks keeps its commits without the backup, and only reports the failing uploads.
-  if (!elector_ || config_.ephemeral) term.on_overlap = [this] { overlap_->note_overlap(); };
+  if (!elector_ || config_.ephemeral)
+    term.on_superseded = [this](const std::string& cause) { owner_guard_->note(cause); };
   return term;
 }
 
-OverlapGuard::Actions NodeImpl::overlap_actions() {
-  const auto stop_writes = [this] {
-    roles_->stop_commits();
-    if (const auto primary = roles_->primary())
-      ignore_error(primary->capture().capture_all(), "a database that fails reports that itself");
-  };
-  const auto step_down = [this] {
-    if (elector_) return elector_->resign();
-    if (const Result<void> demoted = roles_->follow(std::nullopt); demoted.has_error())
-      LOG_ERROR("cannot step down: {}", demoted.error().message);
-  };
-  return {stop_writes, step_down};
+backup::Claimant NodeImpl::claimant() const {
+  const LeaseConfig& lease = config_.lease;
+  return {hostname_, descriptors_ != nullptr ? ::getppid() : ::getpid(),
+          config_.backup.policy.heartbeat_interval_ms(), lease.elects(),
+          lease.uses_bucket()
+              ? fmt::format("{} {} {} {}", lease.type, lease.backup ? lease.backup->url() : "",
+                            lease.s3_bucket, lease.key)
+              : ""};
 }
 
-// If this takes longer than a moment, the API reports why the node is not ready.
+void NodeImpl::give_up_backup() {
+  roles_->stop_commits();
+  if (elector_) return elector_->resign();
+  if (const Result<void> demoted = roles_->follow(std::nullopt); demoted.has_error())
+    LOG_ERROR("cannot step down: {}", demoted.error().message);
+}
+
+// The guard stays suspended until the caller has replaced the state that the node was refused for.
+Result<std::shared_ptr<void>> NodeImpl::begin_take_over(const std::function<bool()>& cancelled) {
+  const std::shared_ptr<void> suspension = owner_guard_->suspend();
+  const std::string reason = owner_guard_->reason();
+  if (reason.empty()) return suspension;
+  if (elector_) return make_error(Errc::position, reason);
+  TRY(backup_->take_over([&](const std::string&) { return !stopping_ && !cancelled(); }));
+  TRY(roles_->lead(newest_epoch(*store_).next(), storage::Incomplete::refuse,
+                   storage::EpochStart::static_lease));
+  ignore_error(owner_guard_->set_cause(""), "the next start asks the store");
+  return suspension;
+}
+
+/// Lets the API report why the node is not ready. Returns false if the node is to stop.
+bool NodeImpl::report_wait(const std::string& activity, const std::function<bool()>& keep_waiting) {
+  if (keep_waiting && !keep_waiting()) return false;
+  NodeStatus status = basic_status();
+  status.recovery = activity;
+  api_.set_starting(std::move(status));
+  if (!std::exchange(serves_http_, true)) http_->serve(api_);
+  return true;
+}
+
+bool NodeImpl::needs_recovery() const {
+  const auto& locations = config_.backup.locations;
+  return backup_->can_recover() &&
+         (locations.empty() ||
+          !backup::needs_nothing_from(store_->fs(), store_->data_dir(), locations.front().url()));
+}
+
+// I25. Without an answer, the node goes by what it has learned before.
+Result<void> NodeImpl::check_ownership(const std::function<bool()>& keep_waiting) {
+  using enum backup::Ownership::Standing;
+  if (config_.lease.elects() || config_.is_replica() || !backup_->is_configured() || needs_recovery())
+    return owner_guard_->set_cause("");
+  const Result<void> checked = backup_->check_ownership(
+      is_copy_ || !owner_guard_->reason().empty() ? doubted : starting,
+      [&](const std::string& activity) { return report_wait(activity, keep_waiting); });
+  if (checked.has_value() || backup::is_owned_elsewhere(checked.error())) {
+    ignore_error(owner_guard_->set_cause(checked.has_value() ? "" : checked.error().message),
+                 "the next start asks the store");
+    return {};
+  }
+  if (checked.error().code == Errc::cancelled)
+    return with_context("stopped during the start", checked.error());
+  LOG_WARN("starting without a comparison with the backup: {}", checked.error().message);
+  return {};
+}
+
 Result<void> NodeImpl::recover_from_backup(const std::function<bool()>& keep_waiting) {
   constexpr auto kSlice = std::chrono::milliseconds(500);
   const auto& locations = config_.backup.locations;
@@ -574,12 +635,8 @@ Result<void> NodeImpl::recover_from_backup(const std::function<bool()>& keep_wai
       ignore_error(backup::note_needs_nothing_from(store_->fs(), store_->data_dir(), locations.front().url()),
                    "the next start then reads the backup again");
     if (recovered.has_value() || recovered.error().code != Errc::deadline) return recovered;
-    if (keep_waiting && !keep_waiting())
+    if (!report_wait(recovered.error().message, keep_waiting))
       return make_error(Errc::cancelled, "stopped before the backup was restored; the next start continues");
-    NodeStatus status = basic_status();
-    status.recovery = recovered.error().message;
-    api_.set_starting(std::move(status));
-    if (!std::exchange(serves_http_, true)) http_->serve(api_);
   }
 }
 
@@ -733,10 +790,10 @@ Result<std::optional<Role>> NodeImpl::take_static_role() {
   const auto lineage = store_->epochs().lineage();
   const bool has_stepped_down = store_->last_role() == Role::replica && lineage->current() != nullptr &&
                                 lineage->current()->primary == store_->node_id();
-  if (!config_.is_replica() && is_hot_restart_ && has_stepped_down) {
-    overlap_->resume();
-    return std::optional(Role::replica);
-  }
+  if (!config_.is_replica() && is_hot_restart_ && has_stepped_down && owner_guard_->reason().empty())
+    ignore_error(owner_guard_->set_cause("it has lost its backup; see its log"),
+                 "the next start asks the store");
+  if (!owner_guard_->reason().empty()) return std::optional(Role::replica);
   if (!config_.is_replica()) return std::optional(Role::primary);
   if (config_.backup.follow) return std::optional(Role::replica);
   TRY_ASSIGN(const net::HostPort host, net::parse_node_url(config_.primary_url));
@@ -1019,7 +1076,7 @@ NodeStatus NodeImpl::summary() const {
   if (elector_) s.election = elector_->status();
   s.is_standing_by = elector_ && elector_->is_standing_by();
   if (elector_) s.backup_unfitness = elector_->backup_unfitness();
-  s.overlap = overlap_->reason();
+  s.overlap = owner_guard_->reason();
   role->add_summary(s);
   return s;
 }
@@ -1180,13 +1237,14 @@ Result<void> NodeImpl::stop() {
   if (std::exchange(stopped_, true)) return {};
   if (alerter_) alerter_->stop();
   if (!config_.volume) await_lease_for_last_uploads();  // the service starts a volume again instead
-  if (overlap_) overlap_->stop();
+  if (owner_guard_) owner_guard_->stop();
   if (has_started_ && config_.run_on == RunOn::primary) stop_application();
   if (record_)
     ignore_error(record_->save_settings(ApplicationRecord::Upload::if_changed), "the next start does it");
   stopping_ = true;
   Result<void> first;
-  if (overlap_ && !overlap_->reason().empty()) first = make_error(Errc::position, overlap_->reason());
+  if (owner_guard_ && !owner_guard_->reason().empty())
+    first = make_error(Errc::position, owner_guard_->reason());
   const auto keep = [&first](Result<void> result) {
     if (result.has_error() && !first.has_error()) first = std::move(result);
   };

@@ -12,7 +12,6 @@ namespace sluice::backup {
 
 namespace {
 
-const std::string kHeartbeatKey = kInternalDirectory + "heartbeat";
 constexpr std::size_t kCrcLineBytes = 17;
 
 std::string crc_line(std::string_view text) {

@@ -12,6 +12,8 @@
 
 namespace sluice::backup {
 
+inline const std::string kHeartbeatKey = kInternalDirectory + "heartbeat";
+
 struct Heartbeat {
   std::int64_t time_ms = 0;           ///< by the primary's clock
   std::int64_t interval_ms = 0;       ///< until the next heartbeat

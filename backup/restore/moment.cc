@@ -5,6 +5,14 @@
 
 namespace sluice::backup {
 
+Moment Moment::latest(const History& history) {
+  const auto is_complete = [](const RestorePoint& point) {
+    return !point.name.starts_with(kLaterCommitsPoint);
+  };
+  const auto last = std::ranges::find_last_if(history.points, is_complete);
+  return history.has_unfinished_upload && !last.empty() ? Moment(history, last.front()) : Moment();
+}
+
 Result<Moment> Moment::at(const History& history, std::int64_t time_ms) {
   TRY_ASSIGN(const RestorePoint* const point, history.find(time_ms, system_clock().wall_ms()));
   if (point != nullptr) {

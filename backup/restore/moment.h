@@ -7,6 +7,9 @@
 
 namespace sluice::backup {
 
+/// Begins the name of a point that keeps the uploads which were ahead of an unfinished one.
+inline constexpr std::string_view kLaterCommitsPoint = "later-commits-";
+
 /// One state of a backup: its latest uploads, a restore point, or a time before its first restore point.
 /// Value type.
 class Moment {
@@ -15,6 +18,9 @@ class Moment {
   Moment() = default;
   Moment(const History& history, const RestorePoint& point)
       : time_ms_(point.time_ms), versions_(history.versions_at(point)), heads_(history.heads) {}
+  /// What a restore of everything and a new node take: the last restore point while a large upload is
+  /// unfinished, and otherwise the latest uploads.
+  static Moment latest(const History& history);
   /// The restore point for `time_ms`. In a backup of an older version, which has none, each database and the
   /// files have their own last upload up to that time. Errc::position if the backup begins later.
   /// Errc::corrupt if the list of points is damaged, and may have lost that one.

@@ -87,12 +87,6 @@ Result<void> TreeUploader::skipped() const {
 
 // ---- Finding the end of the backup ----
 
-Result<bool> TreeUploader::has_been_continued() {
-  TRY_ASSIGN(const auto latest, read_latest_origin(remote_));
-  MutexLock lock(mutex_);
-  return latest && (latest->cluster != head_.origin.cluster || latest->sequence != head_.origin.sequence);
-}
-
 /// A Tree::identity() that the backup has had, or 0.
 std::uint64_t TreeUploader::known_end() const {
   return std::max(uploaded_identity_.load(), context_.recorded_end(""));
@@ -139,19 +133,13 @@ Result<void> TreeUploader::check_may_continue(Adoption adoption) const {
                                          : make_error(Errc::busy, "the databases are being compared");
   TRY_ASSIGN(const bool was_recovered, context_.was_recovered("", head_.identity()));
   if (was_recovered) return {};
-  TRY_ASSIGN(const bool is_overlap, context_.stop_if_overlap("", origin.time_ms));
-  if (is_overlap)
-    return make_error(Errc::position, fmt::format("another server has changed {} in the backup at {}, and {}",
-                                                  lacking->first, format_utc(origin.time_ms),
-                                                  waiting_since_ms_ == 0
-                                                      ? "this node has changed no file"
-                                                      : "only this node has its own changes of files since " +
-                                                            format_utc(waiting_since_ms_)));
-  return make_error(
-      Errc::position,
-      fmt::format("the backup at {} has files that this node lacks, such as {} (as of {}); restore them, use "
-                  "another URL, or run `sluice repair backup` to continue it with this node's files",
-                  remote_.url(), lacking->first, format_utc(origin.time_ms)));
+  const std::string cause =
+      fmt::format("the backup at {} has files that this node lacks, such as {} (as of {})", remote_.url(),
+                  lacking->first, format_utc(origin.time_ms));
+  context_.on_superseded(cause);
+  return make_error(Errc::position, cause +
+                                        "; restore them, use another URL, or run `sluice repair backup` to "
+                                        "continue it with this node's files");
 }
 
 // ---- Writing ----
@@ -304,14 +292,14 @@ Result<void> TreeUploader::begin_generation(std::uint64_t generation, TreeOrigin
   return {};
 }
 
-// I15. Merges free indexes, so a successful write does not prove that the point is the last one. A
-// successor's first point is pinned, and keeps its index until it expires. A listing is therefore needed only
-// after this uploader's own first point, and after a long pause.
 std::set<PackId> TreeUploader::take_new_packs() {
   MutexLock lock(progress_mutex_);
   return std::exchange(new_packs_, {});
 }
 
+// I15. Merges free indexes, so a successful write does not prove that the point is the last one. A
+// successor's first point is pinned, and keeps its index until it expires. A listing is therefore needed only
+// after this uploader's own first point, and after a long pause.
 Result<void> TreeUploader::append(Points& changes) {
   Point& point = changes.points.front();
   point.is_pinned = written_ != head_.identity();

@@ -49,8 +49,6 @@ class TreeUploader {
   /// True if the last upload() has found another cluster's point at the end of the backup, and has added
   /// none.
   bool has_foreign_head() const { return has_foreign_head_; }
-  /// True if the backup has a later point than the last upload() has found.
-  Result<bool> has_been_continued() EXCLUDES(mutex_);
   /// The packs that its points have added since the last call.
   std::set<PackId> take_new_packs() EXCLUDES(progress_mutex_);
   /// True once an upload() has succeeded.

@@ -254,12 +254,6 @@ Result<bool> Uploader::check_may_continue(const DatabasePoint& point, Checksum c
     if (was_recovered) return false;
     TRY(refuse_unrestorable());
     if (context_.is_fenced_by_lease && point.origin && point.origin->cluster == own.cluster) return true;
-    TRY_ASSIGN(const bool is_overlap, context_.stop_if_overlap(database_->name(), point.timestamp_ms));
-    if (is_overlap)
-      return make_error(
-          Errc::position,
-          fmt::format("another server has continued its backup at {}, and only this node has {}",
-                      format_utc(point.timestamp_ms), describe_own_commits()));
   }
   return refuse_other_history(point, relation);
 }
@@ -277,6 +271,9 @@ Error Uploader::refuse_other_history(const DatabasePoint& point, storage::Relati
     if (from < point.origin->log_txid)
       theirs = count_commits(point.origin->log_txid.value() - from.value()) + " of the other writer";
   }
+  if (point.origin)
+    context_.on_superseded(fmt::format("the backup {} {}, as of {}; only this node has {}", archive_.url(),
+                                       cause, format_utc(point.timestamp_ms), describe_own_commits()));
   return make_error(
       Errc::position,
       fmt::format(

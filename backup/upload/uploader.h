@@ -45,11 +45,9 @@ struct UploadContext {
   /// The cluster's candidates read the whole backup (I21). A point of an earlier epoch that this node lacks
   /// is therefore a late upload of a former primary, even if this node's history does not reach back to it.
   bool is_fenced_by_lease = false;
-  /// Runs when another writer has continued the backup of `database`, or of the files if that is empty, at
-  /// `time_ms`. Returns true if that overlaps with this node's recovery, so that the node now stops its
-  /// writes.
-  std::function<Result<bool>(const std::string& database, std::int64_t time_ms)> stop_if_overlap =
-      [](const auto&, auto) { return false; };
+  /// Receives the reason for which the node must not continue a history that Sluice has written. Does not
+  /// block.
+  std::function<void(const std::string& cause)> on_superseded = [](const auto&) {};
 
   bool is_awaited(const std::string& database) const {
     return waiters != nullptr && waiters->awaits(database);

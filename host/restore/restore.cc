@@ -432,8 +432,8 @@ class RestoreRun final : Downloads {
   /// Tells the user if several databases and files do not come from the wanted moment. Instead of the latest
   /// uploads, it takes the last restore point if those lack files.
   void explain_moment() {
-    if (moment_->is_latest() && history_.has_unfinished_upload && !history_.points.empty()) {
-      moment_ = backup::Moment(history_, history_.points.back());
+    if (moment_->is_latest() && backup::Moment::latest(history_).is_restore_point()) {
+      moment_ = backup::Moment::latest(history_);
       print_error(fmt::format(
           "a large upload has not finished, so this restores {}, the last complete "
           "state. The backup has newer commits; to get them, restore each database by its own name",

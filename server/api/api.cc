@@ -236,7 +236,8 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"POST", "/v1/backup/sync", {admin}, by_primary, slow, &Api::backup},
       {"POST", "/v1/backup/barrier", {admin}, by_primary, slow, &Api::issue_backup_barrier},
       {"POST", "/v1/backup/verify", {admin}, by_primary, slow, &Api::backup},
-      {"POST", "/v1/backup/take-over", {admin}, by_primary, slow, &Api::backup},
+      {"POST", "/v1/backup/take-over", {admin}, with_role, slow, &Api::take_over},
+      {"POST", "/v1/backup/pin", {admin}, by_primary, slow, &Api::pin_point},
       {"POST", "/v1/backup/add-point", {admin}, by_primary, slow, &Api::backup},
       {"POST", "/v1/backup/remove-point", {admin}, by_primary, slow, &Api::backup},
       {"POST", "/v1/backup/shorten", {admin}, by_primary, slow, &Api::backup},
@@ -726,6 +727,21 @@ Api::Response Api::backup(const Call& call) {
     TRY(call.role->capture_now(name));
   }
   return backup_request(node_.backup(), call.request, uncaptured);
+}
+
+Api::Response Api::take_over(const Call& call) {
+  TRY_ASSIGN(const std::shared_ptr<void> taking_over, node_.begin_take_over(call.request.cancelled));
+  const std::shared_ptr<ApiRole> role = current_role();
+  if (role->role() != storage::Role::primary) return not_primary(role->primary_url());
+  return backup({call.request, call.grant, role.get()});
+}
+
+Api::Response Api::pin_point(const Call& call) {
+  const std::optional<std::int64_t> time_ms = parse_timestamp_ms(call.request.parameter("timestamp"));
+  if (!time_ms) return make_error(Errc::invalid_argument, "the parameter `timestamp` is not a time");
+  for (const auto& destination : node_.backup().destinations())
+    if (destination->status().url == call.request.parameter("url")) TRY(destination->pin_point(*time_ms));
+  return ok_response();
 }
 
 Api::Response Api::diverged(const Call& call) {

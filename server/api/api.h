@@ -107,6 +107,11 @@ class ApiNode {
   virtual Result<std::string> application_user() const { return std::string(); }
   /// Makes the coming stop wait only a moment for the backup, because the application waits for that stop.
   virtual void limit_last_upload() {}
+  /// If the node has stepped down because of its backup, claims that and leads again. The node stays the
+  /// primary while the result exists. Blocks.
+  virtual Result<std::shared_ptr<void>> begin_take_over(const std::function<bool()>& /*cancelled*/) {
+    return std::shared_ptr<void>();
+  }
   /// On the primary, returns a token for all that clients have committed or written so far. Blocks on disk.
   /// Fails if some of that cannot be replicated.
   virtual Result<BarrierToken> issue_barrier() = 0;
@@ -200,6 +205,8 @@ class Api final : public net::HttpHandler {
   Response check_barrier(const Call& call);
   Response progress(const Call& call);
   Response backup(const Call& call);
+  Response take_over(const Call& call);
+  Response pin_point(const Call& call);
   Response diverged(const Call& call);
   Response export_copy(const Call& call);
   Response import_upload(const Call& call);

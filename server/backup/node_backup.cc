@@ -1,6 +1,9 @@
 #include "server/backup/node_backup.h"
 
+#include <future>
+
 #include "backup/archive/heartbeat.h"
+#include "backup/owner/newer_state.h"
 #include "backup/restore/moment.h"
 #include "base/log.h"
 #include "base/parallel.h"
@@ -44,8 +47,8 @@ Result<void> check_store(backup::ObjectStore& store, bool needs_writes) {
 }  // namespace
 
 Result<std::unique_ptr<NodeBackup>> NodeBackup::create(const BackupConfig& config, Result<backup::Keys> keys,
-                                                       storage::Store& store) {
-  std::unique_ptr<NodeBackup> created(new NodeBackup(config, store));
+                                                       storage::Store& store, backup::Claimant claimant) {
+  std::unique_ptr<NodeBackup> created(new NodeBackup(config, store, std::move(claimant)));
   created->keys_ = std::move(keys);
   TRY_ASSIGN(auto sources, created->open_stores());
   created->pending_ = std::make_unique<PendingDatabases>(store, std::move(sources));
@@ -132,6 +135,44 @@ Result<backup::DatabasePoint> NodeBackup::replay_past(const std::string& name, s
   return first.value_or(make_error(Errc::unavailable, "this node is changing its role; try again"));
 }
 
+// The requests run on another thread, which a hung network file system can block for good.
+Result<void> NodeBackup::check_ownership(backup::Ownership::Standing standing, KeepWaiting keep_waiting) {
+  constexpr auto kSlice = std::chrono::milliseconds(500);
+  TRY_ASSIGN(const std::shared_ptr<backup::ObjectStore> remote, open_store(config_.locations.front()));
+  const auto answered_at = std::make_shared<std::atomic<MonotonicTime>>();
+  remote->on_answer([answered_at] { *answered_at = monotonic_now(); });
+  const auto ownership = std::make_shared<backup::Ownership>(*remote, store_, claimant_, standing);
+  std::string activity = "comparing this node's data with " + remote->url();
+  const auto attempt = [&]() -> Result<void> {
+    const auto check = std::make_shared<std::packaged_task<Result<void>()>>([this, remote, ownership] {
+      const Result<void> current = backup::check_has_no_newer_state(*remote, store_, config_.policy.excluded);
+      return current.has_error() && !backup::is_object_damage(current.error()) ? current : ownership->check();
+    });
+    std::future<Result<void>> checked = check->get_future();
+    *answered_at = monotonic_now();
+    pool_->post([check] { (*check)(); });
+    while (checked.wait_for(kSlice) != std::future_status::ready) {
+      const bool is_unreachable = monotonic_now() > answered_at->load() + kPatienceAtStart;
+      if (!is_unreachable && keep_waiting(activity)) continue;
+      remote->cancel();
+      return make_error(is_unreachable ? Errc::deadline : Errc::cancelled,
+                        remote->url() + " does not answer");
+    }
+    return checked.get();
+  };
+  const Result<void> decided = backup::await_decision(
+      attempt, [&](const std::string& reason) { return keep_waiting(activity = reason); });
+  const bool has_given_up = decided.has_error() && decided.error().code == Errc::busy;
+  return has_given_up ? make_error(Errc::cancelled, decided.error().message) : decided;
+}
+
+Result<void> NodeBackup::take_over(KeepWaiting keep_waiting) {
+  TRY_ASSIGN(const auto remote, open_store(config_.locations.front()));
+  TRY(remote->prepare_for_writing());
+  backup::Ownership ownership(*remote, store_, claimant_, backup::Ownership::Standing::doubted);
+  return backup::await_decision([&ownership] { return ownership.take_over(); }, keep_waiting);
+}
+
 Result<void> NodeBackup::recover(storage::MountAccess* access, MonotonicTime deadline) {
   MutexLock lock(recovery_mutex_);
   if (!can_recover() || !pending_->is_complete()) return {};
@@ -144,8 +185,9 @@ Result<void> NodeBackup::recover(storage::MountAccess* access, MonotonicTime dea
     if (config_.restore_from) {
       TRY_ASSIGN(restore_from, open_store(*config_.restore_from));
     }
-    recovery_ = std::make_unique<backup::Recovery>(store_, std::move(stores), std::move(restore_from),
-                                                   config_.policy.excluded, config_.restore_time_ms);
+    recovery_ =
+        std::make_unique<backup::Recovery>(store_, claimant_, std::move(stores), std::move(restore_from),
+                                           config_.policy.excluded, config_.restore_time_ms);
   }
   const bool is_downloaded = recovery_->await(deadline);
   is_recovery_failing_ = !is_downloaded && recovery_->has_failed();
@@ -262,15 +304,11 @@ void NodeBackup::begin_term(const Term& term) {
     return LOG_ERROR("there is no backup until the node restarts: {}", stores.error().message);
   Destinations begun;
   for (auto& store : *stores) {
-    backup::Destination::Options options{config_.policy,
-                                         term.sync.waits(),
-                                         {store_.tmp_dir(), quick_check_in_child},
-                                         nullptr,
-                                         term.is_fenced_by_lease,
-                                         term.check_lease,
-                                         term.on_overlap,
-                                         term.capture};
-    if (!begun.empty()) options.on_overlap = nullptr;  // the first store still takes the commits
+    backup::Destination::Options options{
+        config_.policy, term.sync.waits(),       {store_.tmp_dir(), quick_check_in_child},
+        nullptr,        term.is_fenced_by_lease, term.check_lease,
+        claimant_,      term.on_superseded,      term.capture};
+    if (!begun.empty()) options.on_superseded = nullptr;  // the first store still takes the commits
     std::shared_ptr<BackupMember> member;
     if (term.quorum != nullptr && (begun.empty() || !term.confirm_lease))
       options.waiters = member =
@@ -378,12 +416,23 @@ Result<void> NodeBackup::flush(backup::Destination& destination, MonotonicTime d
                   destination.status().url, errors.size(), errors.front()));
 }
 
+// It only spares a successor the wait, so it must not delay the stop.
+void NodeBackup::release(const std::shared_ptr<backup::Destination>& destination) const {
+  constexpr auto kLongestWait = std::chrono::seconds(2);
+  const auto released = std::make_shared<std::packaged_task<void()>>(
+      [destination] { ignore_error(destination->release(), "a successor then waits for the silence"); });
+  const std::future<void> done = released->get_future();
+  pool_->post([released] { (*released)(); });
+  done.wait_for(kLongestWait);
+}
+
 // The uploads run in parallel, so that a store that is down does not use up the time of the others.
 Result<void> NodeBackup::finish() {
   const Destinations all = destinations();
   std::vector<Result<void>> flushed(all.size());
   const Result<void> done = for_each_request(all.size(), [&](std::size_t i) {
     flushed[i] = flush(*all[i], stop_deadline());
+    if (flushed[i].has_value()) release(all[i]);
     return Result<void>();
   });
   ignore_error(done, "the work returns no error");
@@ -391,14 +440,6 @@ Result<void> NodeBackup::finish() {
   std::erase_if(flushed, [](const Result<void>& one) { return one.has_value(); });
   for (std::size_t i = 1; i < flushed.size(); ++i) LOG_ERROR("{}", flushed[i].error().message);
   return flushed.empty() ? Result<void>() : flushed.front();
-}
-
-std::string NodeBackup::flush_and_list_errors() {
-  std::vector<std::string> errors;
-  const MonotonicTime deadline = stop_deadline();
-  for (const auto& destination : destinations())
-    std::ranges::move(upload_rest(*destination, deadline), std::back_inserter(errors));
-  return fmt::format("{}", fmt::join(errors, "; "));
 }
 
 // Writes have stopped meanwhile, and the next primary brings the other stores up to date.

@@ -18,6 +18,9 @@
 
 namespace sluice::server {
 
+/// A start takes a bucket for unreachable once it has not answered for this long.
+inline constexpr auto kPatienceAtStart = std::chrono::seconds(10);
+
 /// A node's backups: uploads while it is the primary, the recovery of an empty disk, and the history in the
 /// mount. Without a configured URL, every method does nothing. Thread-safe.
 class NodeBackup {
@@ -27,7 +30,7 @@ class NodeBackup {
   /// Does not contact the stores. Errc::invalid_argument if the options of a URL are wrong.
   /// The references outlive the result.
   static Result<std::unique_ptr<NodeBackup>> create(const BackupConfig& config, Result<backup::Keys> keys,
-                                                    storage::Store& store);
+                                                    storage::Store& store, backup::Claimant claimant);
   ~NodeBackup();
 
   bool is_configured() const { return !config_.locations.empty(); }
@@ -53,6 +56,16 @@ class NodeBackup {
   bool can_recover() const {
     return (is_configured() || config_.restore_from) && backup::Recovery::is_needed(store_);
   }
+  /// Receives the reason for a wait, about twice a second. False ends the wait.
+  using KeepWaiting = FunctionRef<bool(const std::string& activity)>;
+  /// For a single server with data, before it serves. Fails with an error for which
+  /// backup::is_owned_elsewhere() holds if it must not continue the first store. Any other error means that
+  /// the store cannot tell. It waits for a store that is slow, and until another owner is known to run or
+  /// not.
+  Result<void> check_ownership(backup::Ownership::Standing standing, KeepWaiting keep_waiting);
+  /// Claims the first store, for a node that does not lead. Waits like check_ownership().
+  Result<void> take_over(KeepWaiting keep_waiting);
+
   /// Restores all databases if can_recover(). Returns Errc::deadline, with the current activity
   /// as its message, while the download continues in the background. `access` is nullptr before the mount
   /// exists.
@@ -78,7 +91,7 @@ class NodeBackup {
     // See backup::Destination::Options for these.
     bool is_fenced_by_lease = false;
     std::function<Result<void>()> check_lease{};
-    std::function<void()> on_overlap{};
+    std::function<void(const std::string&)> on_superseded{};
     std::function<void()> capture{};
   };
   /// Starts the uploads of a primary. The functions of `term` may be called until stop() has returned.
@@ -101,8 +114,6 @@ class NodeBackup {
   void limit_last_upload() { is_stop_urgent_ = true; }
   /// Like finish(), but the term goes on, and only the first store counts. The others get a moment.
   Result<void> flush_first_store();
-  /// Like finish(), but the term goes on. Returns the error of every database, or an empty string.
-  std::string flush_and_list_errors();
   /// Ends the term, and waits for its threads.
   void stop();
   /// Fails the requests that wait for a store, which would delay the unmount.
@@ -117,17 +128,20 @@ class NodeBackup {
   Destinations destinations() const EXCLUDES(mutex_);
 
  private:
-  NodeBackup(const BackupConfig& config, storage::Store& store) : config_(config), store_(store) {}
+  NodeBackup(const BackupConfig& config, storage::Store& store, backup::Claimant claimant)
+      : config_(config), claimant_(std::move(claimant)), store_(store) {}
   Result<std::unique_ptr<backup::ObjectStore>> open_store(const backup::Location& location) const;
   Result<std::vector<std::unique_ptr<backup::ObjectStore>>> open_stores() const;
   void check_access(bool is_requested) EXCLUDES(mutex_);
   Result<bool> catch_up_from(backup::CatchUp& source, storage::Replica& replica, MonotonicTime began,
                              bool may_give_up, FunctionRef<Result<void>()> may_continue);
+  void release(const std::shared_ptr<backup::Destination>& destination) const;
   MonotonicTime stop_deadline() const;
   std::vector<std::string> upload_rest(backup::Destination& destination, MonotonicTime deadline) const;
   Result<void> flush(backup::Destination& destination, MonotonicTime deadline) const;
 
   const BackupConfig& config_;
+  const backup::Claimant claimant_;
   std::atomic<bool> is_stop_urgent_{false};
   storage::Store& store_;
   Result<backup::Keys> keys_;  ///< constant after create(); see backup::open_store()

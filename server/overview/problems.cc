@@ -259,7 +259,7 @@ void add_backup_problems(ProblemList& list, const backup::BackupStatus& backup) 
       "inspect them with `sluice restore --timestamp TIME` before the backup's retention removes them",
       [&](const backup::DiscardedPoint& point) {
         return fmt::format(
-            "the backup of {} at {} has changes that the cluster lost in a failover, in "
+            "the backup of {} at {} has changes that the cluster lost in a failover or a recovery, in "
             "the restore point {}",
             point.database, backup.url, format_utc(point.timestamp_ms));
       });

@@ -3,6 +3,7 @@
 #include "base/log.h"
 #include "cluster/election/cluster_record.h"
 #include "cluster/lease/lease_document.h"
+#include "server/backup/node_backup.h"
 
 namespace sluice::server {
 
@@ -40,10 +41,9 @@ std::string VolumeFiles::read(const char* name) const {
 
 /// True if `self` has the lease, and the record is as this disk has left it.
 Result<bool> VolumeFiles::is_current(cluster::Leaser& leaser, const cluster::PrimaryInfo& self) const {
-  const MonotonicTime deadline = deadline_in(std::chrono::seconds(1));
-  TRY_ASSIGN(const auto holder, leaser.primary(deadline));
+  TRY_ASSIGN(const auto holder, leaser.primary(deadline_in(kPatienceAtStart)));
   if (holder != self) return false;
-  TRY_ASSIGN(const cluster::ClusterRecord stored, leaser.read_record(deadline));
+  TRY_ASSIGN(const cluster::ClusterRecord stored, leaser.read_record(deadline_in(kPatienceAtStart)));
   TRY_ASSIGN(const cluster::Record record, cluster::parse_record(stored.text));
   if (record.primary == NodeId(0)) return stored.version == read(kRecord);
   return file_exists(store_.fs(), store_.data_dir() + kActive);

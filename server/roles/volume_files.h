@@ -38,9 +38,9 @@ class VolumeFiles {
   Result<void> save_lease() EXCLUDES(mutex_);
   Result<void> forget_lease() { return remove(kLease); }
   /// Returns the saved lease, unless the bucket shows that it has ended, or that this disk is an older
-  /// snapshot. It waits only a second for that. The node uploads nothing until the bucket has confirmed the
-  /// lease (I21), so the wait is no safety rule. `is_copy`: the data directory was copied or restored, and
-  /// needs an election.
+  /// snapshot. It waits for a slow bucket, and goes on without an unreachable one. The node uploads nothing
+  /// until the bucket has confirmed the lease (I21). `is_copy`: the data directory was copied or restored,
+  /// and needs an election.
   Result<std::optional<SharedLeaseState::HeldLease>> find_lease_to_resume(const Config& config,
                                                                           const SecretStore& secrets,
                                                                           bool is_copy);

@@ -70,7 +70,7 @@ struct NodeStatus {
   bool is_ephemeral = false;
   bool is_standing_by = false;       ///< see Elector::is_standing_by()
   std::string backup_unfitness{};    ///< see Elector::backup_unfitness()
-  std::string overlap;               ///< see OverlapGuard::reason()
+  std::string overlap;               ///< see OwnerGuard::reason()
   bool backup_fails_writes = false;  ///< primary with `sync: backup`
   std::string response_error;        ///< primary: see CommitConfirmer::error()
   bool holds_responses = false;      ///< primary: the responses wait instead of the commits

@@ -130,7 +130,7 @@ class RecoveredBackup : public BackupDestination {
     const auto recovered = storage::Store::open(real_file_system(), clock_, options).value();
     std::vector<std::unique_ptr<ObjectStore>> remotes;
     remotes.push_back(open_remote());
-    ASSERT_TRUE(Recovery(*recovered, std::move(remotes)).await(deadline_in(std::chrono::seconds(60))));
+    ASSERT_TRUE(Recovery(*recovered, {}, std::move(remotes)).await(deadline_in(std::chrono::seconds(60))));
     follow({7, {{Epoch(1), 1, recovered->node_id()}}});
   }
 };

@@ -47,6 +47,7 @@ class ModelMachine final : public Machine, public Systemd {
   Result<void> announce(Step step, const Config&) override { return faults.at(to_string(step)); }
   Result<void> check_node(const Config&) override { return faults.at("check_node"); }
   Result<void> check_network(const Config&) override { return faults.at("check_network"); }
+  Result<void> check_owner_has_ended(const Config&) override { return faults.at("check_owner_has_ended"); }
   Result<bool> has_backup(const Config&) override {
     TRY(faults.at("has_backup"));
     return !backup.empty();

@@ -1,0 +1,123 @@
+#include "backup/owner/ownership.h"
+
+#include "backup/archive/history.h"
+#include "backup/store/store_errors.h"
+#include "base/log.h"
+#include "base/timestamp.h"
+
+namespace sluice::backup {
+
+bool Ownership::is_own(const Claim& claim) const {
+  if (claim.node == NodeId(0) || (!self_.lease.empty() && claim.claimant.lease == self_.lease)) return true;
+  const bool is_same_node = claim.node == local_.node_id();
+  if (claim.cluster == 0)
+    return is_same_node ||
+           std::ranges::contains(lineage_->epochs, claim.node, &storage::LineageEpoch::primary);
+  if (claim.cluster != lineage_->cluster) return false;
+  if (self_.is_elected && claim.claimant.is_elected) return true;  // their lease decides
+  const bool is_doubted = standing_ == Standing::doubted ||
+                          (standing_ == Standing::leading &&
+                           lineage_->current()->start == storage::EpochStart::static_lease_on_copy);
+  return lineage_->find({claim.epoch, claim.epoch_id}) != nullptr && (is_same_node || !is_doubted);
+}
+
+Claim Ownership::own_claim(std::uint64_t number) const {
+  Claim claim{number, local_.node_id(), self_, own_process_space()};
+  if (standing_ != Standing::leading) return claim;
+  claim.cluster = lineage_->cluster;
+  claim.epoch = lineage_->number();
+  claim.epoch_id = lineage_->current()->id;
+  return claim;
+}
+
+// A server that has only tried the backup, and has ended, gives it back.
+Result<void> Ownership::check(const Claim& claim, Intent intent) {
+  const bool is_successor = self_.is_elected && claim.claimant.is_elected &&
+                            claim.cluster == lineage_->cluster && claim.epoch > lineage_->number();
+  if (is_successor && intent == Intent::continue_backup)
+    return make_error(Errc::stale_epoch,
+                      fmt::format("the primary of epoch {} writes {} now", claim.epoch, store_.url()));
+  if (is_own(claim)) return {};
+  if (intent == Intent::continue_backup) {
+    TRY_ASSIGN(const std::optional<History> history, if_intact(read_history(store_)));
+    if (history && !history->points.empty() && history->cluster != lineage_->cluster)
+      return make_error(
+          Errc::position,
+          fmt::format("the server {} owns the backup {}, which has other data, as of {}", claim.claimant.host,
+                      store_.url(), format_utc(history->points.back().time_ms)));
+  }
+  return watch_.check_ended(claim);
+}
+
+Result<void> Ownership::check() {
+  const MutexLock lock(mutex_);
+  TRY_ASSIGN(const Claim claim, read_claim(store_));
+  return check(claim, Intent::continue_backup);
+}
+
+Result<void> Ownership::acquire(Intent intent) {
+  const MonotonicTime began = local_.clock().now();
+  TRY_ASSIGN(const Claim former, read_claim(store_));
+  TRY(check(former, intent));
+  const Result<void> written = write_claim(store_, own_claim(former.number + 1), local_.clock().wall_ms());
+  // The owner of a full store must still be able to expire its objects.
+  if (written.has_error() && written.error().code == Errc::no_space && is_own(former)) {
+    number_ = former.number;
+    return {};
+  }
+  TRY(written);
+  if (!is_own(former)) LOG_INFO("taking over {} from {}", store_.url(), former.claimant.host);
+  number_ = former.number + 1;
+  held_until_ = began + ownership_period(self_);
+  return {};
+}
+
+Result<void> Ownership::confirm(Intent intent) {
+  constexpr int kMaxConflicts = 3;
+  if (number_) {
+    TRY_ASSIGN(const std::uint64_t latest, latest_claim(store_));
+    if (latest == *number_) return {};
+  }
+  number_.reset();
+  held_until_ = kLongAgo;
+  for (int conflicts = 1;; ++conflicts) {
+    Result<void> acquired = acquire(intent);
+    if (acquired.has_value() || acquired.error().code != Errc::exists) return acquired;
+    if (conflicts == kMaxConflicts) return make_error(Errc::unavailable, acquired.error().message);
+  }
+}
+
+Result<void> Ownership::hold() {
+  const auto is_held = [this] { return local_.clock().now() < held_until_.load(); };
+  if (is_held()) return {};
+  const MutexLock lock(mutex_);
+  return is_held() ? Result<void>() : confirm(Intent::continue_backup);
+}
+
+Result<void> Ownership::take_over() {
+  const MutexLock lock(mutex_);
+  return confirm(Intent::take_over);
+}
+
+Result<void> Ownership::confirm() {
+  const MutexLock lock(mutex_);
+  return confirm(Intent::continue_backup);
+}
+
+void Ownership::note_heartbeat(MonotonicTime began) {
+  const MutexLock lock(mutex_);
+  if (number_) held_until_ = began + ownership_period(self_);
+}
+
+// It keeps its number and its period, so that late work of this term does not claim the backup again.
+Result<void> Ownership::release() {
+  const MutexLock lock(mutex_);
+  if (!number_) return {};
+  Claim claim = own_claim(*number_ + 1);
+  claim.is_released = true;
+  TRY(write_claim(store_, claim, local_.clock().wall_ms()));
+  number_ = claim.number;
+  return {};
+}
+
+}  // namespace sluice::backup
