@@ -6,9 +6,6 @@
 
 namespace sluice {
 
-/// Below the data directory. A restore in place downloads to it, and an import can take a file from there.
-inline constexpr const char* kStagingDirectory = "/tmp/restore";
-
 struct DatabaseContent {
   Pos pos{};  ///< in the change log; its TXID is 0 if the node cannot vouch for the content
   std::uint64_t bytes = 0;

@@ -40,7 +40,8 @@ class HttpNodeApi final : public NodeApi {
     node.is_accessible = identity.has_value() &&
                          as_text(*identity).find(field("/node_id")) != std::string_view::npos &&
                          is_in_sluice_mount(node.mountpoint);
-    node.is_half_restored = field("/application/state") == "restoring";
+    node.has_unfinished_undo = !field("/unfinished_undo").empty();
+    node.is_half_restored = node.has_unfinished_undo || field("/application/state") == "restoring";
     node.takes_part_in_elections = !field("/election/state").empty();
     if (const boost::json::value* const backups = status.as_object().if_contains("backups"))
       for (const boost::json::value& backup : backups->as_array())
@@ -130,21 +131,18 @@ class HttpNodeApi final : public NodeApi {
     return {};
   }
 
-  Result<Pos> import(const Import& import) override {
+  Result<void> switch_data() override {
+    TRY(expect_ok(client_.post("/v1/restore")));
+    return {};
+  }
+
+  Result<void> import(const Import& import) override {
     std::string target = "/v1/databases/" + net::percent_encode(import.name) + "/import?replace=1&private=1";
     if (import.force) target += "&force=1";
     if (const auto& attributes = import.attributes)
       target += fmt::format("&owner={}:{}&mode={:o}", attributes->uid, attributes->gid, attributes->mode);
-    TRY_ASSIGN(
-        const net::HttpResponse reply,
-        expect_ok(import.is_staged
-                      ? client_.post(target + "&staged=" + import.path.substr(import.path.rfind('/') + 1))
-                      : client_.post_file(target, import.path)));
-    const auto imported = net::parse_json(reply.body);
-    const auto number = [&imported](const char* key) {
-      return parse_hex(net::json_text(imported, key)).value_or(0);
-    };
-    return Pos{Txid(number("/txid")), Checksum(number("/checksum"))};
+    TRY(expect_ok(client_.post_file(target, import.path)));
+    return {};
   }
 
  private:

@@ -17,12 +17,12 @@ struct NodeDescription {
   bool is_half_restored = false;
   bool takes_part_in_elections = false;
   std::vector<std::string> backup_urls{};
+  bool has_unfinished_undo = false;  ///< which the node finishes by itself
 };
 
 struct Import {
   std::string name;
-  std::string path;        ///< of the new content
-  bool is_staged = false;  ///< `path` is in the node's kStagingDirectory, and equals a state in the backup
+  std::string path;                                ///< of the new content
   std::optional<backup::Attributes> attributes{};  ///< for a database that does not exist
   bool force = false;                              ///< also replace one that the node withholds
 };
@@ -59,9 +59,10 @@ class NodeApi {
   /// Keeps all other programs from beginning a change in the mount, until this is called with false or the
   /// process exits. Errc::in_use names the programs that keep a file open for writing.
   virtual Result<void> set_only_writer(bool is_only_writer) = 0;
-  /// Replaces a database in one transaction. Returns its position, whose checksum differs from that of the
-  /// file.
-  virtual Result<Pos> import(const Import& import) = 0;
+  /// Makes the changes of the offered plan (api/in_place/stored_plan.h).
+  virtual Result<void> switch_data() = 0;
+  /// Replaces a database in one transaction.
+  virtual Result<void> import(const Import& import) = 0;
 };
 
 std::unique_ptr<NodeApi> connect_node(ApiClient client);

@@ -412,9 +412,7 @@ Result<void> unprotect(Machine& machine, const std::string& name_or_path, bool i
   if (const auto node = machine.connect(*instance);
       node.has_value() && facts.is_alone &&
       value_or((*node)->describe(), {}, "a node that is down cannot tell").is_half_restored)
-    return refusal(
-        "an undo or a restore has not finished; repeat it, or accept the data as it is with `sluice app "
-        "start`");
+    return refusal("an undo or a restore has not finished; see `sluice status`");
   if (facts.stage == Stage::installed && is_sluice_mount(config.mountpoint)) {
     Units own = config.services;
     own.push_back(instance->unit());

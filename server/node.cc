@@ -42,6 +42,7 @@
 #include "server/status/virtual_files.h"
 #include "server/supervisor/connection_watch.h"
 #include "server/supervisor/worker_process.h"
+#include "server/undo/undo.h"
 #include "storage/copy_detection.h"
 #include "storage/data_directory_check.h"
 #include "storage/recovery/renames.h"
@@ -158,6 +159,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Result<std::string> application_user() const override;
   void limit_last_upload() override { backup_->limit_last_upload(); }
   Result<std::shared_ptr<void>> begin_take_over(const std::function<bool()>& cancelled) override;
+  Result<void> switch_data() override { return undo_->perform_offered(); }
   Result<BarrierToken> issue_barrier() override;
   Result<void> check_barrier(BarrierToken token) override;
   bool prepares_application() const override { return application_->is_preparing(); }
@@ -223,6 +225,8 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   std::string recorded_stop() const;
   Result<void> record_stop(const std::string& reasons);
   Result<void> check_controls_application() const;
+  Result<bool> end_stop(StopPurpose ended);
+  Undo::Hooks undo_hooks();
 
   const Config config_;
   SyncSettings sync_{config_.sync};
@@ -266,6 +270,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   std::unique_ptr<NodeProxy> proxy_;  // if configured
   std::unique_ptr<NodeApplication> application_;
   std::unique_ptr<Elector> elector_;  // unless the lease is static
+  std::unique_ptr<Undo> undo_;
   std::unique_ptr<fuse::Mount> mount_;
   std::unique_ptr<OwnerGuard> owner_guard_;
   Api api_{*this, access_, config_.name};
@@ -401,6 +406,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     parts_->on_forwarded_commit = std::bind_front(&Watermarks::note_forwarded_commit, &watermarks_);
   }
   roles_ = std::make_unique<NodeRoles>(*parts_);
+  undo_ = std::make_unique<Undo>(static_cast<ApiNode&>(*this), *store_, undo_hooks());
   if (config_.lease.elects() || role != Role::primary)
     backup_->watch_access(config_.lease.elects() && config_.is_candidate());
   if (config_.lease.elects()) {
@@ -458,6 +464,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   if (primary != nullptr && (!elector_ || remains_primary_)) primary->start_forwarding(mount_->access());
   application_->start([this] { return elector_ ? elector_->run_period() : roles_->run_period(); });
   record_->start();
+  undo_->start();
   if (alerter_) alerter_->start();
   has_started_ = true;
   if (!suspects.empty()) maintenance_.schedule("", monotonic_now());
@@ -816,6 +823,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.lost_found_dir = store_->lost_found_dir();
   options.history = backup_->history();
   options.pending = &backup_->pending();
+  options.keeps_clients_out = &undo_->is_unfinished();
   options.store = store_.get();
   options.on_file_changed = [this](const std::string& path) { notifier_.file_changed(path); };
   options.alone_since = alone_since_;
@@ -988,14 +996,29 @@ Result<void> NodeImpl::stop_application_manually(StopPurpose purpose) {
   const bool is_stopped = purpose == StopPurpose::command || recorded.ends_with("stopped");
   if (purpose == StopPurpose::restore && recorded.empty())
     was_stopped_by_systemd_ = !config_.services.empty() && application_->status().state == stopped;
+  if (purpose == StopPurpose::restore && !recorded.starts_with("restoring")) TRY(undo_->note_stop());
   const Result<void> has_stopped = application_->stop_manually(is_restoring ? restoring : stopped);
   if (purpose != StopPurpose::restart)
     TRY(record_stop(!is_restoring ? "stopped" : is_stopped ? "restoring stopped" : "restoring"));
   return has_stopped;
 }
 
+Undo::Hooks NodeImpl::undo_hooks() {
+  const auto end_stop_for_restore = [this]() -> Result<void> {
+    if (recorded_stop().starts_with("restoring")) TRY(end_stop(StopPurpose::restore));
+    return {};
+  };
+  return {[this] { return roles_->is_leading() ? roles_->primary() : nullptr; }, end_stop_for_restore};
+}
+
 Result<bool> NodeImpl::start_application_manually(StopPurpose ended) {
   TRY(check_controls_application());
+  if (const std::string problem = undo_->problem(); !problem.empty()) return make_error(Errc::busy, problem);
+  TRY(undo_->forget_stop());
+  return end_stop(ended);
+}
+
+Result<bool> NodeImpl::end_stop(StopPurpose ended) {
   if (ended == StopPurpose::restore && recorded_stop().ends_with("stopped")) {
     TRY(application_->stop_manually(ApplicationStatus::State::stopped));
     TRY(record_stop("stopped"));
@@ -1077,6 +1100,7 @@ NodeStatus NodeImpl::summary() const {
   s.is_standing_by = elector_ && elector_->is_standing_by();
   if (elector_) s.backup_unfitness = elector_->backup_unfitness();
   s.overlap = owner_guard_->reason();
+  s.unfinished_undo = undo_->problem();
   role->add_summary(s);
   return s;
 }
@@ -1236,6 +1260,7 @@ void NodeImpl::await_lease_for_last_uploads() {
 Result<void> NodeImpl::stop() {
   if (std::exchange(stopped_, true)) return {};
   if (alerter_) alerter_->stop();
+  if (undo_) undo_->stop();
   if (!config_.volume) await_lease_for_last_uploads();  // the service starts a volume again instead
   if (owner_guard_) owner_guard_->stop();
   if (has_started_ && config_.run_on == RunOn::primary) stop_application();

@@ -7,6 +7,7 @@
 #include <future>
 
 #include "api/api_client.h"
+#include "api/in_place/stored_plan.h"
 #include "api/missing_changes.h"
 #include "base/command_text.h"
 #include "base/log.h"
@@ -184,7 +185,11 @@ Result<void> ContainerVolume::mount(const std::string& user, Repetition repetiti
           : "; stop its containers there first. If none runs, `sluice status` there says why it keeps the "
             "volume";
   Result<void> result;
-  while (result.has_value() && (state_ != NodeState::ready || answered_ < request)) {
+  // A command may replace an undo that the node cannot finish.
+  const auto awaits_undo = [&] { return !user.starts_with(kProcessUser) && has_data_file(kUnfinishedUndo); };
+  while (result.has_value() && (state_ != NodeState::ready || answered_ < request || awaits_undo())) {
+    if (state_ == NodeState::ready && awaits_undo())
+      reason_ = "its node is finishing an undo; see " + cited_command("sluice status {}", name_);
     if (state_ != NodeState::held_elsewhere) holder_deadline = deadline_in(holder_wait);
     if (failure_)
       result = *failure_;
@@ -451,6 +456,8 @@ Situation ContainerVolume::note(const NodeReport& node) {
 Demand ContainerVolume::demand() const {
   if (is_wanted()) return Demand::container;
   if (life_ != Life::kept) return Demand::removal;
+  // No other machine may get the volume half restored.
+  if (!saved_.was_taken && has_data_file(kUnfinishedUndo)) return Demand::container;
   return monotonic_now() < lingers_until_ ? Demand::recent : Demand::none;
 }
 

@@ -2,6 +2,7 @@
 
 #include "backup/archive/history.h"
 #include "backup/archive/tree.h"
+#include "storage/tree/manifest/manifest.h"
 #include "base/timestamp.h"
 
 namespace sluice::backup {

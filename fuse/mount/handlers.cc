@@ -28,7 +28,8 @@ struct Handlers {
   template <class Call>
   static void change(fuse_req_t req, Call body) {
     call(req, [&](Operations& ops, Request r) {
-      ops.only_writer.refuses(r) ? r.error(EROFS) : body(ops, std::move(r));
+      const int refusal = ops.only_writer.refusal(r, true);
+      refusal != 0 ? r.error(refusal) : body(ops, std::move(r));
     });
   }
 
@@ -165,7 +166,8 @@ struct Handlers {
     call(req, [&](Operations& ops, Request r) {
       if (PendingOps::owns(InodeId(ino))) return ops.pending.await_node(std::move(r), InodeId(ino));
       if (HistoryOps::owns(InodeId(ino))) return ops.history.open(std::move(r), InodeId(ino), fi->flags);
-      if ((fi->flags & O_ACCMODE) != O_RDONLY && ops.only_writer.refuses(r)) return r.error(EROFS);
+      if (const int refusal = ops.only_writer.refusal(r, (fi->flags & O_ACCMODE) != O_RDONLY))
+        return r.error(refusal);
       ops.forwarded.open(std::move(r), InodeId(ino), fi->flags);
     });
   }

@@ -101,7 +101,7 @@ class MountImpl final : public Mount {
                      entries_, hot_restart_.state.get(),
                      hot_restart_.hidden ? &*hot_restart_.hidden : nullptr, options.direct_wal,
                      options.history, options.serves_locks, options.write_wait, options.store,
-                     options.pending}),
+                     options.pending, options.keeps_clients_out}),
         access_(operations_.parts, operations_.fence, options.on_file_changed) {}
   ~MountImpl() override;
 

@@ -61,6 +61,9 @@ struct MountOptions {
   /// Provides the directory kHistoryName, and outlives the mount. May be nullptr.
   HistorySource* history = nullptr;
   PendingSource* pending = nullptr;  ///< outlives the mount; may be nullptr
+  /// While it is true, only the node and its helpers can open or change anything. Outlives the mount, and may
+  /// be nullptr.
+  const std::atomic<bool>* keeps_clients_out = nullptr;
   /// Has the table of the ordinary files, and outlives the mount. With nullptr, they are all local.
   storage::Store* store = nullptr;
   /// Called when a watcher of `path` needs an inotify event (MountAccess::touch()). Must not block.

@@ -40,13 +40,15 @@ int OnlyWriter::set(const Request& request, bool is_only_writer) {
   return pidfd_ ? 0 : ESRCH;
 }
 
-bool OnlyWriter::refuses(const Request& request) {
-  if (process_ == 0) return false;
+int OnlyWriter::refusal(const Request& request, bool is_change) {
+  const bool is_closed = keeps_clients_out_ != nullptr && *keeps_clients_out_;
+  if (!is_closed && (process_ == 0 || !is_change)) return 0;
   const auto [sender, parent] = process_and_parent(request.thread_id());
-  if (sender == ::getpid() || parent == ::getpid()) return false;
+  if (sender == ::getpid() || parent == ::getpid()) return 0;
+  if (is_closed) return is_change ? EROFS : EBUSY;
   MutexLock lock(mutex_);
   forget_exited();
-  return process_ != 0 && process_ != sender;
+  return process_ != 0 && process_ != sender ? EROFS : 0;
 }
 
 }  // namespace sluice::fuse

@@ -13,15 +13,20 @@ namespace sluice::fuse {
 /// that process ends it or exits, or until the node restarts. Thread-safe.
 class OnlyWriter {
  public:
+  /// See MountOptions::keeps_clients_out.
+  explicit OnlyWriter(const std::atomic<bool>* keeps_clients_out) : keeps_clients_out_(keeps_clients_out) {}
+
   /// Makes the sender of `request` the only writer, or ends that. Returns 0, EPERM unless the sender is root
   /// or the node's user, EBUSY if there is another only writer, or ESRCH if /proc does not show the sender.
   int set(const Request& request, bool is_only_writer) EXCLUDES(mutex_);
-  /// True if the change that `request` asks for must fail. Costs nothing while there is no only writer.
-  bool refuses(const Request& request) EXCLUDES(mutex_);
+  /// The errno with which `request`, a change or else an open for reading, must fail; usually 0. Costs
+  /// nothing while there is no only writer.
+  int refusal(const Request& request, bool is_change) EXCLUDES(mutex_);
 
  private:
   void forget_exited() REQUIRES(mutex_);
 
+  const std::atomic<bool>* const keeps_clients_out_;
   Mutex mutex_{"OnlyWriter"};
   std::atomic<pid_t> process_{0};  ///< changed under the mutex
   UniqueFd pidfd_ GUARDED_BY(mutex_);

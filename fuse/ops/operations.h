@@ -33,7 +33,7 @@ struct Operations {
   AttributeOps attributes{base};
   LockOps locks{parts, dispatcher, fence, open_nodes, files, waiting_writes};
   ForwardedOps forwarded{base, names, files, attributes, waiting_writes};
-  OnlyWriter only_writer{};
+  OnlyWriter only_writer{parts.keeps_clients_out};
   OwnDirectory own_directory{parts, resolver};
   HistoryOps history{parts.history, parts.tree, dispatcher};
   PendingOps pending{parts, dispatcher};

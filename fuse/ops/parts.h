@@ -32,12 +32,13 @@ struct OperationParts {
   /// These two are nullptr without hot restart.
   restart::State* state = nullptr;
   const restart::HiddenFiles* hidden = nullptr;
-  bool direct_wal = false;           ///< see MountOptions
-  HistorySource* history = nullptr;  ///< see MountOptions
-  bool serves_locks = false;         ///< see MountOptions
-  Duration write_wait{};             ///< see MountOptions
-  storage::Store* store = nullptr;   ///< see MountOptions
-  PendingSource* pending = nullptr;  ///< see MountOptions
+  bool direct_wal = false;                               ///< see MountOptions
+  HistorySource* history = nullptr;                      ///< see MountOptions
+  bool serves_locks = false;                             ///< see MountOptions
+  Duration write_wait{};                                 ///< see MountOptions
+  storage::Store* store = nullptr;                       ///< see MountOptions
+  PendingSource* pending = nullptr;                      ///< see MountOptions
+  const std::atomic<bool>* keeps_clients_out = nullptr;  ///< see MountOptions
 
   storage::BackingGuard* guard() const { return store != nullptr ? &store->guard() : nullptr; }
   bool is_replica() const { return ObserverSwitch::Use(observers)->tree().access() == TreeAccess::read_only; }

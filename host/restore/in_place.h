@@ -2,8 +2,8 @@
 // (docs/internals/operations.md).
 #pragma once
 
+#include "api/in_place/stored_plan.h"
 #include "host/node_api.h"
-#include "host/restore/in_place_plan.h"
 
 namespace sluice::host {
 
@@ -16,6 +16,10 @@ class Downloads {
   virtual ~Downloads() = default;
   /// Writes the database with this path in the mount to the file `output`. It may resume an earlier download.
   virtual Result<void> database(const std::string& path, const std::string& output) = 0;
+  /// Adds to the file `output` (see kPagesSuffix) the wanted content of the pages that differ in the backup's
+  /// latest state, and returns that state's position. nullopt if the whole database is needed, or costs
+  /// little more.
+  virtual Result<std::optional<Pos>> changed_pages(const std::string& path, const std::string& output) = 0;
   /// True if the backup has no later state of that database than the wanted one. Thread-safe.
   virtual Result<bool> is_latest(const std::string& path) = 0;
   virtual Result<void> files(const std::vector<storage::FileVersion>& files, Save save) = 0;
@@ -36,13 +40,10 @@ struct InPlaceOptions {
   /// that has changed last. The data changes when it returns, unless it returns an error.
   using AroundStop = std::function<Result<void>(const std::function<Result<void>()>& stop)>;
   AroundStop around_stop{};
-  /// If set, it runs after the data has changed, and before the application starts.
-  std::function<void()> after_switch{};
 };
 
-/// Downloads the differences while the application runs. Only then does it stop the application, and from
-/// then on it needs no bucket. After an error, either the data is unchanged and the application runs, or the
-/// error says that the application stays stopped until a repetition has finished the job.
+/// Downloads the differences while the application runs, stops it, and lets the node make the changes. After
+/// an error, either the data is unchanged and the application runs, or the error says who finishes the job.
 Result<void> restore_in_place(NodeApi& node, const WantedState& wanted, Downloads& downloads,
                               const InPlaceOptions& options);
 

@@ -14,6 +14,7 @@
 #include "base/timestamp.h"
 #include "config/config.h"
 #include "config/time_phrase.h"
+#include "host/restore/changed_pages.h"
 #include "host/restore/in_place.h"
 #include "host/restore/restored_file.h"
 #include "host/restore/restored_tree.h"
@@ -21,6 +22,7 @@
 #include "host/versions.h"
 #include "process/exit_code.h"
 #include "storage/tree/manifest/extended_attributes.h"
+#include "api/in_place/file_changes.h"
 #include "storage/types/database_name.h"
 
 namespace sluice::host {
@@ -263,6 +265,12 @@ class RestoreRun final : Downloads {
     ApiClientOptions interruptible = primary.options();
     interruptible.cancelled = [this] { return is_interrupted(); };
     const std::unique_ptr<NodeApi> node = connect_node(ApiClient(std::move(interruptible)));
+    // The point of a single upload would expire during a long download.
+    if (source != Source::database && moment_.has_value() && moment_->is_restore_point() && !a_.is_dry_run)
+      ignore_error(primary.post(fmt::format("/v1/backup/pin?url={}&timestamp={}",
+                                            net::percent_encode(root_.store->url()),
+                                            net::percent_encode(format_utc(moment_->time_ms())))),
+                   "the download fails if the point has expired");
     if (source != Source::everything) {
       TRY_ASSIGN(name_, live_name(*node));
     }
@@ -275,23 +283,14 @@ class RestoreRun final : Downloads {
         *root_.store,
         shows_settings ? storage::find_attribute(top->second.attributes, storage::kSettingsAttribute) : "");
     TRY_ASSIGN(const NodeDescription description, node->describe());
-    // The recorded version goes back with the data. Otherwise, after undoing an undo, the next start would
-    // count as an update of data that has been migrated already.
-    const auto restore_version = [&] {
-      if (a_.mode != Mode::undo || top == tree_.entries.end()) return;
-      const backup::ApplicationVersion version =
-          backup::decode_version(storage::find_attribute(top->second.attributes, storage::kVersionAttribute))
-              .version;
-      if (!version.empty())
-        ignore_error(record_version(primary, {version, false}), "the next start records one");
-    };
+    mountpoint_ = description.mountpoint;
     const Result<void> restored = restore_in_place(
         *node, wanted, *this,
         {a_.is_dry_run, a_.force, a_.keeps_running,
          a_.mode == Mode::undo
              ? "to return to the present state, run: " + shell_command("{} ", undo_command(a_))
              : "to undo this, repeat the command with --timestamp ",
-         a_.only_counts, a_.around_stop, restore_version});
+         a_.only_counts, a_.around_stop});
     // Other settings may be the reason why the application has not started.
     const Result<void> shown =
         settings.has_value() ? show_former_settings(*settings, a_.is_dry_run ? "" : description.data_dir)
@@ -359,6 +358,9 @@ class RestoreRun final : Downloads {
                        wanted_entries(selection)};
     if (const auto top = tree_.entries.find(""); top != tree_.entries.end()) {
       if (source == Source::everything) wanted.entries.insert(*top);
+      // Otherwise, after undoing an undo, the next start would count as an update of migrated data.
+      if (a_.mode == Mode::undo)
+        wanted.version = storage::find_attribute(top->second.attributes, storage::kVersionAttribute);
       wanted.service_user = storage::find_attribute(top->second.attributes, storage::kServiceUserAttribute);
     }
     for (std::string path = storage::manifest_parent(name_); !path.empty();
@@ -400,6 +402,12 @@ class RestoreRun final : Downloads {
     TRY(download(selected.archive, selected.target, selected.point, file));
     file.discard();
     return {};
+  }
+
+  Result<std::optional<Pos>> changed_pages(const std::string& path, const std::string& output) override {
+    const Selected& selected = selected_.at(path);
+    return changed_pages_.try_emplace(path, selected.archive, selected.point, output)
+        .first->second.fetch(mountpoint_ + "/" + path);
   }
 
   Result<void> files(const std::vector<storage::FileVersion>& files, Save save) override {
@@ -583,11 +591,13 @@ class RestoreRun final : Downloads {
   Result<void> files_read_;                           ///< into tree_
   bool has_taken_later_point_ = false;                ///< of a database, than it had selected
   backup::ReplayOptions options_;
-  std::map<std::string, Selected> selected_;  ///< by the path in the mount
-  backup::Tree tree_;                         ///< of root_
-  storage::ManifestEntries directories_;      ///< for the parents of the restored databases
-  std::string directory_;                     ///< that receives the output
-  std::string name_;  ///< of the source in directory_; empty if its content goes there
+  std::map<std::string, Selected> selected_;           ///< by the path in the mount
+  std::map<std::string, ChangedPages> changed_pages_;  ///< likewise
+  std::string mountpoint_;
+  backup::Tree tree_;                     ///< of root_
+  storage::ManifestEntries directories_;  ///< for the parents of the restored databases
+  std::string directory_;                 ///< that receives the output
+  std::string name_;                      ///< of the source in directory_; empty if its content goes there
   bool has_found_data_ = false;
 };
 

@@ -7,6 +7,7 @@
 
 #include <array>
 
+#include "api/in_place/file_changes.h"
 #include "host/files.h"
 #include "host/restore/restored_tree.h"
 #include "process/exit_code.h"

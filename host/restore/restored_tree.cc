@@ -4,6 +4,7 @@
 
 #include <atomic>
 
+#include "api/in_place/file_changes.h"
 #include "backup/archive/archive.h"
 #include "backup/archive/pack_reader.h"
 #include "process/exit_code.h"
@@ -142,22 +143,6 @@ class TreeRestore {
 }  // namespace
 
 // The owner comes before the mode, so that a file with the wrong owner stays private.
-Result<void> restore_attributes(const confined::Path& file, const ManifestEntry& entry) {
-  const auto check = [](const std::string& what, int err) {
-    return err == 0 || err == EOPNOTSUPP ? Result<void>()
-                                         : errno_error("its content is restored, but not its " + what, err);
-  };
-  storage::Attributes attributes = storage::client_attributes(entry.attributes);
-  attributes.erase(storage::kServiceUserAttribute);
-  if (!attributes.empty())
-    TRY(check("extended attributes",
-              storage::write_attributes(file, storage::encode_attributes(attributes))));
-  if (::geteuid() == 0) TRY(check("owner", confined::chown(file, entry.uid, entry.gid)));
-  if (entry.type != EntryType::symlink) TRY(check("mode", confined::chmod(file, entry.mode)));
-  if (!entry.is_file() && entry.file.modified_ns == 0) return {};
-  return check("time", storage::set_modified_ns(file, entry.file.modified_ns));
-}
-
 Result<bool> restore_tree(backup::ObjectStore& store, const backup::Tree& tree, const std::string& directory,
                           IfPresent if_present) {
   TRY_ASSIGN(const std::string root, canonical_path(directory));

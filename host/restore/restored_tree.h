@@ -7,10 +7,6 @@
 
 namespace sluice::host {
 
-/// Gives `file` the mode and time of `entry`, and its owner if this process is root. An attribute that the
-/// output's file system does not support is no error.
-Result<void> restore_attributes(const confined::Path& file, const storage::ManifestEntry& entry);
-
 /// What restore_tree() does where the output has another file or link.
 enum class IfPresent { fail, keep, replace };
 

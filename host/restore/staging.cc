@@ -6,6 +6,7 @@
 
 #include <filesystem>
 
+#include "api/in_place/file_changes.h"
 #include "host/instance.h"
 #include "process/exit_code.h"
 #include "process/table.h"
@@ -14,11 +15,6 @@
 
 namespace sluice::host {
 namespace {
-
-/// The staged files are not synced, so they count only until the machine restarts.
-std::string staged_name(const storage::FileVersion& file) {
-  return fmt::format("file-{:x}-{:02x}", storage::boot_number(), fmt::join(file.digest, ""));
-}
 
 /// A file gets its name only once it is complete.
 Result<void> stage(const std::string& path, FunctionRef<Result<void>(int fd)> fill) {
@@ -31,22 +27,8 @@ Result<void> stage(const std::string& path, FunctionRef<Result<void>(int fd)> fi
 
 }  // namespace
 
-Result<void> copy_verified(const confined::Path& from, const storage::FileVersion& version, int to) {
-  UniqueFd source;
-  if (const int err = confined::open_regular(from, O_RDONLY, 0, source))
-    return errno_error("open " + from.relative, err);
-  if (::ftruncate(to, static_cast<off_t>(version.size)) != 0)
-    return errno_error("extend a copy of " + from.relative, errno);
-  storage::Hasher hasher;
-  TRY(storage::read_file_data(source.get(), {0, version.size}, [&](std::uint64_t offset, ByteView piece) {
-    hasher.update(offset, piece);
-    return write_full(to, offset, piece, "a copy of " + from.relative);
-  }));
-  if (hasher.finish(version.size) == version.digest) return {};
-  return make_error(Errc::corrupt, from.relative + " has changed");
-}
-
-Result<std::unique_ptr<Staging>> Staging::open(const NodeDescription& node, const WantedState& wanted) {
+Result<std::unique_ptr<Staging>> Staging::open(const NodeDescription& node, const WantedState& wanted,
+                                               Unit unit) {
   const char* const temporary = std::getenv("TMPDIR");
   std::string directory = node.is_accessible ? node.data_dir + kStagingDirectory
                                              : (temporary != nullptr ? temporary : "/var/tmp") +
@@ -58,26 +40,61 @@ Result<std::unique_ptr<Staging>> Staging::open(const NodeDescription& node, cons
   if (node.is_accessible && ::flock(lock.get(), LOCK_EX | LOCK_NB) != 0)
     return make_error(Errc::in_use, "another restore of " + node.mountpoint + " is running; wait for it");
 
-  std::unique_ptr<Staging> staging(new Staging(node, wanted));
+  std::unique_ptr<Staging> staging(new Staging(node, wanted, unit));
   TRY_ASSIGN(staging->directory_, canonical_path(directory));
   staging->lock_ = std::move(lock);
-  std::set<std::string> useful;
-  for (const auto& [path, database] : wanted.databases)
-    useful.insert(staging->database_files_[path] = fmt::format(
-                      "database-{}-{}-{}", useful.size(), database.pos.txid.value(),
-                      to_hex(database.pos != Pos() ? database.pos.checksum.value() : random_u64())));
-  TRY_ASSIGN(const auto leftovers, real_file_system().list(directory));
-  for (const auto& [path, entry] : wanted.entries)
-    if (entry.is_file() && !leftovers.empty()) useful.insert(staged_name(entry.file));
-  for (const DirEntry& leftover : leftovers)
-    if (!useful.contains(leftover.name.substr(0, leftover.name.find('.'))))
-      TRY(real_file_system().unlink(directory + "/" + leftover.name));
+  TRY(staging->give_to_node(staging->directory_));
+  TRY(staging->remove_leftovers());
   return staging;
+}
+
+// Files are synced only before a plan is offered, so those of an earlier boot may be incomplete.
+Result<void> Staging::remove_leftovers() const {
+  const std::string boot = fmt::format("boot-{:x}", storage::boot_number());
+  std::set<std::string> useful{boot};
+  if (path_exists(directory_ + "/" + boot))
+    for (const auto& [path, entry] : wanted_.entries) useful.insert(staged_name(wanted_, path));
+  // Without a checksum, the name does not tell the content.
+  for (const auto& [path, database] : wanted_.databases) {
+    if (database.pos != Pos()) continue;
+    useful.erase(staged_name(wanted_, path));
+    TRY(unlink_if_exists(real_file_system(), directory_ + "/" + staged_name(wanted_, path)));
+  }
+  TRY_ASSIGN(const auto leftovers, real_file_system().list(directory_));
+  for (const DirEntry& leftover : leftovers) {
+    const std::string& name = leftover.name;
+    if (!node_.has_unfinished_undo &&
+        (!useful.contains(name.substr(0, name.find('.'))) || name.ends_with(kPagesSuffix)))
+      TRY(real_file_system().unlink(directory_ + "/" + name));
+  }
+  return stage(directory_ + "/" + boot, [](int) { return Result<void>(); });
+}
+
+/// Root may run the command for a node of another user.
+Result<void> Staging::give_to_node(const std::string& path) const {
+  struct stat node{};
+  if (!node_.is_accessible || ::geteuid() != 0 || ::stat(node_.data_dir.c_str(), &node) != 0) return {};
+  const int err = confined::chown(confined::absolute(path), node.st_uid, node.st_gid);
+  return err == 0 ? Result<void>() : errno_error("chown " + path, err);
+}
+
+Result<void> Staging::offer(const StoredPlan& plan) const {
+  const std::string path = node_.data_dir + kOfferedPlan;
+  const std::string encoded = encode_plan(plan);
+  TRY(stage(path, [&](int fd) { return write_full(fd, 0, as_bytes(encoded), path); }));
+  TRY_ASSIGN(const auto staged, real_file_system().list(directory_));
+  for (const DirEntry& file : staged) TRY(give_to_node(directory_ + "/" + file.name));
+  return real_file_system().sync_everything(directory_);
+}
+
+bool Staging::withdraw() const {
+  return ::unlink((node_.data_dir + kOfferedPlan).c_str()) == 0;
 }
 
 Staging::~Staging() {
   std::error_code ignored;
-  if (!directory_.empty()) std::filesystem::remove_all(directory_, ignored);
+  const bool is_needed = node_.is_accessible && path_exists(node_.data_dir + kUnfinishedUndo);
+  if (!directory_.empty() && !is_needed) std::filesystem::remove_all(directory_, ignored);
 }
 
 std::string Staging::keep() {
@@ -85,23 +102,24 @@ std::string Staging::keep() {
 }
 
 std::string Staging::path_of(const Change& change) const {
-  if (change.kind == Change::Kind::import_database) return directory_ + "/" + database_files_.at(change.path);
-  return change.kind == Change::Kind::write_file && change.entry.file.size != 0
-             ? directory_ + "/" + staged_name(change.entry.file)
-             : "";
+  const std::string name = staged_name(wanted_, change);
+  return name.empty() ? "" : directory_ + "/" + name;
 }
 
 std::vector<Change> Staging::missing(const InPlacePlan& plan) const {
   std::vector<Change> changes;
   std::set<std::string> seen{""};
   for (const Change& change : plan.changes)
-    if (const std::string path = path_of(change); seen.insert(path).second && !path_exists(path))
+    if (const std::string path = path_of(change);
+        seen.insert(path).second && !path_exists(path) && !patched_.contains(change.path))
       changes.push_back(change);
   return changes;
 }
 
 std::uint64_t Staging::size_of(const Change& change) const {
   constexpr std::uint64_t kBlock = 4096;
+  if (std::error_code ignored; change.kind == Change::Kind::import_database && patched_.contains(change.path))
+    return std::filesystem::file_size(path_of(change) + kPagesSuffix, ignored);
   if (change.kind == Change::Kind::import_database) return wanted_.databases.at(change.path).bytes;
   return change.kind == Change::Kind::write_file ? (change.entry.file.size + kBlock - 1) / kBlock * kBlock
                                                  : 0;
@@ -138,8 +156,43 @@ Result<void> Staging::check_room(const InPlacePlan& plan, const PresentState& pr
           node_.is_half_restored ? "" : ", or restore fewer paths with `sluice restore --in-place PATH`"));
 }
 
-Result<void> Staging::fetch(const InPlacePlan& plan, const PresentState& present,
-                            Downloads& downloads) const {
+Result<void> Staging::fetch_pages(const Change& change, Downloads& downloads) {
+  const auto base = downloads.changed_pages(change.path, path_of(change) + kPagesSuffix);
+  if (base.has_error()) return with_context(change.path, base.error());
+  if (*base) patched_[change.path] = **base;
+  if (!*base) patched_.erase(change.path);
+  return {};
+}
+
+Result<void> Staging::fetch_last_pages(const InPlacePlan& plan, const PresentState& present,
+                                       Downloads& downloads) {
+  for (const Change& change : plan.changes) {
+    if (change.kind != Change::Kind::import_database || !patched_.contains(change.path)) continue;
+    const auto now = present.databases.find(change.path);
+    // A node that recovers the backup logs the latest state of each database as TXID 1.
+    const auto is_complete = [&] {
+      const auto base = patched_.find(change.path);
+      return base != patched_.end() && now != present.databases.end() &&
+             (now->second.pos == base->second || now->second.pos == Pos{Txid(1), base->second.checksum});
+    };
+    if (!is_complete()) TRY(fetch_pages(change, downloads));
+    if (!is_complete())
+      return make_error(Errc::busy,
+                        fmt::format("the backup lacks the last changes of {}; run `sluice app stop` "
+                                    "first, or add --force, which downloads all of it",
+                                    change.path));
+  }
+  return {};
+}
+
+Result<void> Staging::fetch(const InPlacePlan& plan, const PresentState& present, Downloads& downloads) {
+  for (const Change& change : missing(plan)) {
+    const auto now = present.databases.find(change.path);
+    if (unit_ == Unit::page && change.kind == Change::Kind::import_database &&
+        now != present.databases.end() && now->second.pos != Pos())
+      TRY(fetch_pages(change, downloads));
+  }
+  TRY(check_room(plan, present));
   const std::vector<Change> changes = missing(plan);
   std::map<storage::Digest, std::string> at_hand;
   for (const auto& [path, entry] : present.entries)
@@ -153,12 +206,6 @@ Result<void> Staging::fetch(const InPlacePlan& plan, const PresentState& present
       if (const Result<void> done = downloads.database(change.path, path + ".partial"); done.has_error())
         return with_context(change.path, done.error());
       TRY(real_file_system().rename(path + ".partial", path));
-      if (struct stat node{}; ::stat(node_.data_dir.c_str(), &node) == 0 &&
-                              node_.is_accessible)  // root may run this for a node of another user
-        for (const std::string& one : {directory_, path})
-          if (const int err = confined::chown(confined::absolute(one), node.st_uid, node.st_gid);
-              err != 0 && ::geteuid() == 0)
-            return errno_error("chown " + one, err);
       continue;
     }
     const auto other = at_hand.find(change.entry.file.digest);
@@ -167,11 +214,14 @@ Result<void> Staging::fetch(const InPlacePlan& plan, const PresentState& present
     };
     if (other == at_hand.end() || stage(path, copy).has_error()) files.push_back(change.entry.file);
   }
-  if (files.empty()) return {};
-  print_line(fmt::format("downloading {} file(s)", files.size()));
-  return downloads.files(files, [&](std::size_t i, FunctionRef<Result<void>(int)> fill) {
-    return stage(directory_ + "/" + staged_name(files[i]), fill);
-  });
+  if (!files.empty()) {
+    print_line(fmt::format("downloading {} file(s)", files.size()));
+    TRY(downloads.files(files, [&](std::size_t i, FunctionRef<Result<void>(int)> fill) {
+      return stage(directory_ + "/" + staged_name(files[i]), fill);
+    }));
+  }
+  return changes.empty() ? Result<void>()
+                         : real_file_system().sync_everything(directory_);  // before the stop
 }
 
 }  // namespace sluice::host

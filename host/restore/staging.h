@@ -8,10 +8,14 @@ namespace sluice::host {
 /// restore leaves it behind, and the next one uses what is there. Not thread-safe.
 class Staging {
  public:
+  /// The least that it downloads of a database that the mount has.
+  enum class Unit { database, page };
+
   /// It lies on the data's disk if this process can reach that, and otherwise in $TMPDIR or /var/tmp.
   /// Errc::in_use if another restore is running. The arguments outlive it.
-  static Result<std::unique_ptr<Staging>> open(const NodeDescription& node, const WantedState& wanted);
-  /// Removes the directory, unless keep() was called.
+  static Result<std::unique_ptr<Staging>> open(const NodeDescription& node, const WantedState& wanted,
+                                               Unit unit);
+  /// Removes the directory, unless keep() was called, or the node still needs it.
   ~Staging();
 
   /// The file with the content for `change`; empty if it needs none.
@@ -20,25 +24,33 @@ class Staging {
   std::vector<Change> missing(const InPlacePlan& plan) const;
   /// Errc::no_space unless the disk can take the missing content, and then the changes themselves.
   Result<void> check_room(const InPlacePlan& plan, const PresentState& present) const;
-  /// Gets the missing content. It copies a file that the mount has under another name, and downloads the
-  /// rest.
-  Result<void> fetch(const InPlacePlan& plan, const PresentState& present, Downloads& downloads) const;
+  /// Checks the room, and gets the missing content. It copies a file that the mount has under another name,
+  /// and downloads the rest.
+  Result<void> fetch(const InPlacePlan& plan, const PresentState& present, Downloads& downloads);
+  /// After the stop and the last upload: adds the pages that have changed since fetch().
+  Result<void> fetch_last_pages(const InPlacePlan& plan, const PresentState& present, Downloads& downloads);
+  /// Stores the plan for NodeApi::switch_data(), and makes the content durable.
+  Result<void> offer(const StoredPlan& plan) const;
+  /// Returns true if the node has not accepted that plan, and now cannot.
+  bool withdraw() const;
   /// Returns the directory, or an empty string if a repetition would not find it.
   std::string keep();
 
  private:
-  Staging(const NodeDescription& node, const WantedState& wanted) : node_(node), wanted_(wanted) {}
+  Staging(const NodeDescription& node, const WantedState& wanted, Unit unit)
+      : node_(node), wanted_(wanted), unit_(unit) {}
+  Result<void> remove_leftovers() const;
+  Result<void> fetch_pages(const Change& change, Downloads& downloads);
+  Result<void> give_to_node(const std::string& path) const;
   std::uint64_t size_of(const Change& change) const;
 
   const NodeDescription& node_;
   const WantedState& wanted_;
+  const Unit unit_;
   std::string directory_;
   UniqueFd lock_;
-  std::map<std::string, std::string> database_files_;  ///< by the path in the mount
+  std::map<std::string, Pos>
+      patched_;  ///< the databases of which it has pages, with the state that they follow
 };
-
-/// Copies the regular file `from`, which must have this version, to the empty file `to`. Keeps its holes.
-/// Errc::corrupt if the content differs.
-Result<void> copy_verified(const confined::Path& from, const storage::FileVersion& version, int to);
 
 }  // namespace sluice::host

@@ -13,8 +13,10 @@
 #include "config/config.h"
 #include "config/sync_policy.h"
 #include "net/stream.h"
+#include "server/api/contents.h"
 #include "server/api/diverged_api.h"
 #include "server/api/election_rpc.h"
+#include "server/api/import.h"
 #include "server/backup/application_record.h"
 #include "server/backup/backup_api.h"
 #include "server/backup/branch.h"
@@ -102,62 +104,9 @@ CopyProgress show_copying(const ProgressBoard::Entry& progress) {
   return [&progress](std::uint64_t done, std::uint64_t total) { progress.set({"copying", done, total}); };
 }
 
-/// `name` and its directories, as far as they do not exist; `name` comes first.
-std::vector<std::string> missing_paths(const storage::Store& store, const std::string& name) {
-  std::vector<std::string> missing;
-  struct stat st{};
-  for (std::string path = name; !path.empty() && confined::stat(store.locate(path), st) == ENOENT;
-       path = storage::manifest_parent(path))
-    missing.push_back(path);
-  return missing;
-}
-
-/// Applies the parameters `owner` and `mode` to a database that an import has created, and makes its new
-/// directories private to that owner. It goes through the mount, so that the change is replicated.
-Result<void> set_requested_attributes(const net::ServerRequest& request, const std::string& mountpoint,
-                                      const std::vector<std::string>& created) {
-  if (created.empty() || !request.query.contains("owner") || !request.query.contains("mode")) return {};
-  const auto owner = parse_owner(request.query.at("owner"));
-  const auto mode = parse_integer<unsigned>(request.query.at("mode"), 8);
-  if (!owner || !mode)
-    return make_error(Errc::invalid_argument, "expected parameters owner=UID:GID and mode=OCTAL");
-  TRY_ASSIGN(const std::string root, canonical_path(mountpoint));
-  for (const std::string& path : created) {
-    const confined::Path file = confined::absolute(root + "/" + path);
-    int err = confined::chown(file, owner->uid, owner->gid);
-    if (err == 0 || ::geteuid() != 0)
-      err = confined::chmod(file, path == created.front() ? *mode & 0777 : 0700);
-    if (err != 0)
-      return errno_error("the content is imported, but the permissions of " + path + " are not set", err);
-  }
-  return {};
-}
-
 net::ServerResponse token_response(const BarrierToken& token) {
   const auto [epoch, time_us] = token.watermark;
   return text_response(fmt::format("{{\"token\":\"{:08x}{:x}-{:x}\"}}\n", token.epoch_id, epoch, time_us));
-}
-
-/// Reads every file and database, and clears the digest or the position of those that the disk has damaged.
-void forget_damaged_content(storage::Store& store, NodeContents& contents,
-                            const std::function<bool()>& cancelled) {
-  VerifyOptions options;
-  options.cancelled = cancelled;
-  for (auto& [name, content] : contents.databases) {
-    const auto database = store.find(name);
-    const auto report =
-        database != nullptr ? verify_database(*database, options) : make_error(Errc::not_found, "");
-    if (report.has_error() || !report->ok()) content.pos = {};
-  }
-  const auto discard = [](std::uint64_t, ByteView) { return Result<void>(); };
-  for (auto& [path, entry] : contents.entries) {
-    if (entry.file.size == 0 || cancelled()) continue;
-    if (store.files()
-            .blocks()
-            .read_verified({entry.file, entry.content}, {0, entry.file.size}, discard)
-            .has_error())
-      entry.file.digest = {};
-  }
 }
 
 }  // namespace
@@ -230,6 +179,7 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"GET", "/v1/application/version", {admin}, by_primary, control, &Api::application_version},
       {"POST", "/v1/application/version", {admin}, by_primary, control, &Api::application_version},
       {"GET", "/v1/contents", {admin}, by_primary, slow, &Api::contents},
+      {"POST", "/v1/restore", {admin}, by_primary, slow, &Api::restore},
       {"POST", "/v1/barrier", {member}, by_primary, control, &Api::issue_barrier},
       {"GET", "/v1/barrier/*", {member}, with_role, control, &Api::check_barrier},
       {"GET", "/v1/progress/*", {admin}, with_role, reply, &Api::progress},
@@ -589,33 +539,17 @@ Api::Response Api::application_user(const Call&) {
 }
 
 Api::Response Api::contents(const Call& call) {
-  if (node_.is_restoring(""))
-    return make_error(Errc::unavailable, "databases are still being restored; try again later");
-  ignore_error(node_.issue_barrier(), "whatever it could not capture or publish is marked below");
-  storage::Store& store = node_.store();
-  NodeContents contents{.local = store.options().local};
-  store.manifest().for_each([&contents](const std::string& path, const storage::ManifestEntry& entry) {
-    contents.entries.emplace_hint(contents.entries.end(), path, entry);
-  });
-  for (const auto& [path, problem] : store.files().problems())
-    if (const auto entry = contents.entries.find(path); entry != contents.entries.end())
-      entry->second.file.digest = {};
-  for (const auto& [name, error] : store.damaged())
-    contents.entries[name].type = storage::EntryType::database;
-  for (const auto& [name, entry] : contents.entries) {
-    if (entry.type != storage::EntryType::database) continue;
-    DatabaseContent& content = contents.databases[name] = {.is_excluded = node_.backup().excludes(name)};
-    const auto database = store.find(name);
-    if (database == nullptr || call.role->capture_now(name).has_error()) continue;
-    const DatabaseState state = database->state();
-    content.bytes = std::uint64_t{state.page_size} * state.commit;
-    if (database->fault().empty() && !store.unreplicated().differs_from_log(name)) content.pos = state.pos;
-  }
-  if (flag(call.request, "verify")) forget_damaged_content(store, contents, call.request.cancelled);
+  TRY_ASSIGN(NodeContents contents, list_contents(node_, *call.role));
+  if (flag(call.request, "verify")) forget_damaged_content(node_.store(), contents, call.request.cancelled);
   net::ServerResponse response;
   response.content_type = "application/octet-stream";
   response.body = encode_contents(std::move(contents));
   return response;
+}
+
+Api::Response Api::restore(const Call&) {
+  TRY(node_.switch_data());
+  return ok_response();
 }
 
 Api::Response Api::limit_last_upload(const Call&) {
@@ -767,55 +701,24 @@ Api::Response Api::export_copy(const Call& call) {
 Api::Response Api::import_upload(const Call& call) {
   const net::ServerRequest& request = call.request;
   const std::string& name = request.path[2];
+  DatabaseImport import{name, request.upload_path, flag(request, "replace"), flag(request, "force"),
+                        flag(request, "private")};
+  if (request.query.contains("owner") && request.query.contains("mode")) {
+    const auto owner = parse_owner(request.query.at("owner"));
+    const auto mode = parse_integer<unsigned>(request.query.at("mode"), 8);
+    if (!owner || !mode)
+      return make_error(Errc::invalid_argument, "expected parameters owner=UID:GID and mode=OCTAL");
+    import.attributes = {owner->uid, owner->gid, *mode};
+  }
   storage::Store& store = node_.store();
   if (!store.is_logged(name)) TRY(storage::check_new_database(store, name));
   const ProgressBoard::Entry progress(progress_, request.parameter("progress"));
   if (!import_mutex_.try_lock()) return make_error(Errc::busy, "another import is running");
   const MutexLock lock(import_mutex_, std::adopt_lock);
-  hold_point("before-import");
   progress.set({"checking"});
-  // A restore has compared a staged file with the backup's checksum. It returns as it was, even if it is
-  // encrypted or was damaged then.
-  const std::string staged = request.parameter("staged");
-  if (!staged.empty() && !is_plain_name(staged))
-    return make_error(Errc::invalid_argument, "'staged' is not a file's name");
-  const std::string source =
-      staged.empty() ? request.upload_path : store.data_dir() + kStagingDirectory + "/" + staged;
-  if (staged.empty()) TRY(check_importable(store.fs(), source, "the uploaded file", request.cancelled));
-  // Only now, because this deletes a withheld database that has no file on all nodes.
-  if (store.is_damaged(name) && flag(request, "force") && flag(request, "replace"))
-    TRY(call.role->adopt(name));
-  const auto existing = store.find(name);
-  const bool has_content = existing != nullptr && !existing->deleted();
-  TRY_ASSIGN(const bool has_file, store.fs().exists(store.backing_path(name)));
-  struct stat st{};
-  const bool is_regular = confined::stat_regular(store.locate(name), st) == 0;
-  // An application that opened the missing database has left an empty file.
-  const bool occupied = has_file && !(is_regular && st.st_size == 0);
-  // A file with hard links cannot become a database, and its other names must keep their content.
-  if (is_regular && st.st_nlink > 1 && !has_content)
-    return make_error(Errc::exists, "'" + name + "' has hard links; remove it, or choose another name");
-  if (occupied && existing == nullptr) {
-    return make_error(Errc::exists,
-                      "'" + name + "' is a file that is not a replicated database; choose another name");
-  }
-  if ((has_content || occupied) && !flag(request, "replace")) {
-    return make_error(Errc::exists,
-                      fmt::format("the {} '{}' exists already; replace it with --replace (?replace=1)",
-                                  has_content ? "database" : "file", name));
-  }
-  // If capture skips a file with a valid header, its WAL has another page size. The import would apply it.
-  if (has_content) ignore_error(call.role->capture_now(name), "only its report below matters");
-  if (store.unreplicated().has(name, storage::Unreplicated::Cause::format)) {
-    const auto file = store.fs().open(store.backing_path(name), {});
-    if (file.has_value() && sqlite::describe_database(**file, 0).has_value())
-      return make_error(Errc::unsupported, name + " is not replicated: " + store.unreplicated().reason(name));
-  }
-  const std::vector<std::string> created = missing_paths(store, name);
+  TRY(check_importable(store.fs(), import.source, "the uploaded file", request.cancelled));
   progress.set({"writing"});
-  TRY(restore_in_child(source, node_.mountpoint(), name, flag(request, "private"), request.cancelled));
-  TRY(set_requested_attributes(request, node_.mountpoint(), created));
-  TRY(call.role->capture_now(name));
+  TRY(import_database(node_, *call.role, import, request.cancelled));
   TRY_ASSIGN(const auto database, find(name));
   const Pos pos = database->pos();
   return json_response({{"name", clean_utf8(name)},

@@ -107,6 +107,8 @@ class ApiNode {
   virtual Result<std::string> application_user() const { return std::string(); }
   /// Makes the coming stop wait only a moment for the backup, because the application waits for that stop.
   virtual void limit_last_upload() {}
+  /// See Undo::perform_offered().
+  virtual Result<void> switch_data() { return make_error(Errc::unsupported, "no mount"); }
   /// If the node has stepped down because of its backup, claims that and leads again. The node stays the
   /// primary while the result exists. Blocks.
   virtual Result<std::shared_ptr<void>> begin_take_over(const std::function<bool()>& /*cancelled*/) {
@@ -206,6 +208,7 @@ class Api final : public net::HttpHandler {
   Response progress(const Call& call);
   Response backup(const Call& call);
   Response take_over(const Call& call);
+  Response restore(const Call& call);
   Response pin_point(const Call& call);
   Response diverged(const Call& call);
   Response export_copy(const Call& call);

@@ -2,6 +2,7 @@
 
 #include <future>
 
+#include "api/in_place/stored_plan.h"
 #include "backup/archive/heartbeat.h"
 #include "backup/owner/newer_state.h"
 #include "backup/restore/moment.h"
@@ -216,6 +217,7 @@ Result<bool> NodeBackup::catch_up(storage::Replica& replica,
   if (scope == Scope::authoritative) {
     pending_->abandon();                     // their downloads may be outdated too
     TRY(storage::drop_all_renames(store_));  // the promotion would complete them
+    TRY(unlink_if_exists(store_.fs(), store_.data_dir() + kUnfinishedUndo));  // and that
   }
   const MonotonicTime began = monotonic_now();
   const auto is_included = [this, is_wanted](const std::string& name) {

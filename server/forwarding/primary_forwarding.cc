@@ -201,6 +201,15 @@ void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
 
 // ---- local clients ----
 
+Result<Pos> PrimaryForwarding::write_locally(const std::string& name,
+                                             FunctionRef<Result<Pos>(storage::ForwardedWriter&)> write) {
+  if (state_ != State::serving) return make_error(Errc::unavailable, "this node is changing its role");
+  if (local_ != nullptr) TRY(local_->holder.begin_transaction(name));
+  Result<Pos> written = write(*storage::make_forwarded_writer(writer_parts(), name));
+  if (local_ != nullptr) local_->holder.end_transaction(name);
+  return written;
+}
+
 bool PrimaryForwarding::is_empty_file(const std::string& name) const {
   const auto st = parts_.store.stat(name);
   return st && st->st_size == 0;

@@ -38,6 +38,10 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   /// Prepares a hot restart: like drain(), and also waits for the replicas' changes of names. Returns false
   /// if it has waited until `deadline`.
   bool finish_writes(MonotonicTime deadline);
+  /// Runs `write` with a writer of the database, in turn with the local clients. Blocks.
+  Result<Pos> write_locally(const std::string& name,
+                            FunctionRef<Result<Pos>(storage::ForwardedWriter&)> write);
+
   ForwardingStatus status() const;
   /// How often a local client has not got the write lock because a quorum lacked the database's position.
   std::uint64_t refused_writes() const { return refused_writes_; }

@@ -116,6 +116,7 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
     list.add(Kind::restoring, Severity::error, "the node waits for its backup: " + status.recovery,
              "it starts as soon as the backup is restored");
   if (!status.overlap.empty()) list.add(Kind::no_primary, Severity::error, status.overlap, "");
+  if (!status.unfinished_undo.empty()) list.add(Kind::restoring, Severity::error, status.unfinished_undo, "");
   if (status.pending_databases != 0)
     list.add(Kind::restoring, Severity::warning,
              fmt::format("{} database(s) are still being restored, and replicas wait for that",
@@ -224,10 +225,12 @@ void add_application_problems(ProblemList& list, const ApplicationStatus& applic
   else if (application.state == stopped)
     list.add(Kind::application, Severity::warning, "the application is stopped: " + application.cause,
              "run `sluice app start`; after `sluice undo update`, install the former version first");
-  else if (application.state == restoring && is_primary)  // a replica may not know that it has finished
+  else if (application.state == restoring && is_primary &&
+           status.unfinished_undo.empty())  // a replica may not know that it has finished
     list.add(Kind::application, Severity::error,
              "the application is stopped for a restore, and its data may be half restored",
-             "if that command has ended, repeat it; `sluice app start` would use the data as it is");
+             "if that command has ended, choose a state with `sluice undo TIME`; `sluice app start` would "
+             "use the data as it is");
   else if (application.state == starting)
     list.add(Kind::application, application.down_for > kLongStart ? Severity::error : Severity::warning,
              "the application is not up: " + cause, "wait, or " + remedy);

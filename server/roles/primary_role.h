@@ -34,6 +34,7 @@ class PrimaryRole final : public ServingRole {
   void publish_open_files();
 
   fuse::Capture& capture() { return *capture_; }
+  PrimaryForwarding& forwarding() { return *forwarding_; }
   const replication::Publisher& publisher() const { return *publisher_; }
   Epoch epoch() const { return epoch_; }
   /// With `sync: backup`, the quorum in which the backup stores count. Otherwise nullptr.

@@ -134,6 +134,7 @@ std::string NodeStatus::not_ready_reason() const {
   if (ready()) return {};
   if (!recovery.empty()) return recovery;
   if (!overlap.empty()) return overlap;
+  if (!unfinished_undo.empty()) return unfinished_undo;
   if (is_ephemeral && !election->store_error.empty())
     return "cannot use the bucket: " + election->store_error;
   if (!backup_unfitness.empty()) return backup_unfitness;
@@ -284,6 +285,7 @@ std::string status_json(const NodeStatus& s) {
                                {"waiting", s.waiting_commits},
                                {"refused", s.refused_commits}};
   if (!s.forwarding.tokens.empty()) out["write_tokens"] = tokens_json(s.forwarding.tokens);
+  if (!s.unfinished_undo.empty()) out["unfinished_undo"] = clean_utf8(s.unfinished_undo);
   if (!s.overlap.empty()) out["overlap"] = clean_utf8(s.overlap);
   if (!s.recovery.empty()) out["recovery"] = clean_utf8(s.recovery);
   if (s.is_recovery_failing) out["recovery_failing"] = true;

@@ -71,6 +71,7 @@ struct NodeStatus {
   bool is_standing_by = false;       ///< see Elector::is_standing_by()
   std::string backup_unfitness{};    ///< see Elector::backup_unfitness()
   std::string overlap;               ///< see OwnerGuard::reason()
+  std::string unfinished_undo{};     ///< see Undo::problem()
   bool backup_fails_writes = false;  ///< primary with `sync: backup`
   std::string response_error;        ///< primary: see CommitConfirmer::error()
   bool holds_responses = false;      ///< primary: the responses wait instead of the commits
@@ -120,7 +121,7 @@ struct NodeStatus {
   /// A replica that refuses its primary is ready: it has the best copy that it knows of.
   bool ready() const {
     if (!recovery.empty() || !overlap.empty() || has_broken_disk() || has_lost_lease()) return false;
-    if (!backup_unfitness.empty()) return false;
+    if (!backup_unfitness.empty() || !unfinished_undo.empty()) return false;
     if (is_standing_by) return true;
     if (subscriber && !subscriber->refusal.empty()) return true;
     // Without the lease store, no node has a primary. Reads still work on a node that has the cluster's data.

@@ -29,6 +29,7 @@ ENDPOINTS = {
     "GET /v1/application/user": MEMBER, "GET /v1/contents": ADMIN, "POST /v1/backup/limit-last-upload": ADMIN,
     "POST /v1/backup/barrier": ADMIN,
     "POST /v1/backup/sync": ADMIN, "POST /v1/backup/verify": ADMIN, "POST /v1/backup/take-over": ADMIN,
+    "POST /v1/backup/pin": ADMIN, "POST /v1/restore": ADMIN,
     "GET /v1/databases/a.db/export": ADMIN, "POST /v1/databases/a.db/import": ADMIN, "POST /v1/databases/a.db/verify": ADMIN,
     "POST /v1/databases/a.db/adopt": ADMIN, "GET /v1/databases/a.db/log": ADMIN, "GET /v1/databases/a.db/log/1.ltx": ADMIN,
     "GET /v1/health/../databases/a.db/export": ADMIN, "GET /v1%2Fhealth": ADMIN, "GET /unknown": ADMIN,

@@ -364,12 +364,14 @@ class Uploads(BackupCase):
         theirs.stop()
         theirs.extra += ["--backup", self.url()]
         theirs.start()
-        self.assertIn("sluice repair backup", self.sync(theirs, code=1))
+        self.assertIn("sluice repair backup", theirs.status()["overlap"])
         self.assertEqual(self.restored(), content)
+        ours.stop()
         self.sluice("repair", "backup", "--url", theirs.url)
         self.assertEqual(self.restored(), other_content)
-        add_rows(ours.path("app.db"))
-        self.assertIn("another node or cluster", self.sync(ours, code=1))
+        ours.start()
+        self.assertIn("has other data", ours.status()["overlap"])
+        ours.stop(status=1)
 
     def test_remedy_pasted_into_a_shell_repairs_the_database_that_it_names(self):
         names = ("my notes;touch marker;.db", "--force", "`touch marker`\t'.db")
@@ -379,9 +381,11 @@ class Uploads(BackupCase):
         self.sync(ours)
         ours.stop()
         contents = [add_rows(theirs.path(name), 3) for name in names]
+        add_rows(theirs.path("first.db"))
         theirs.stop()
-        theirs.extra += ["--backup", self.url()]
+        theirs.extra += ["--backup", f"file://{self.root}/own", "--backup", self.url()]  # only the first store ends the writes
         theirs.start()
+        self.sluice("repair", "backup", "first.db", "--url", theirs.url)
         self.sync(theirs, code=1)
         commands = set(re.findall(r"`(sluice repair backup [^`]+)`", self.sluice("backup", "verify", "--url", theirs.url, code=1)[0]))
         self.assertEqual(len(commands), len(names), commands)

@@ -554,60 +554,6 @@ class TwoMachines(BucketCase):
         self.assertEqual(dump(self.await_lead(survivor).path("app.db")), content)
 
 
-class Overlap(BackupCase):
-    """Two servers without --ephemeral."""
-
-    def overlap(self, *flags):
-        old = self.backed_up("old")
-        add_rows(old.path("app.db"))
-        write(old.path("file"), "before")
-        self.sync(old)
-        new = self.backed_up("new", [*FAST, *flags])
-        self.assertEqual(count(new.path("app.db")), 50)
-        return old, new
-
-    def await_refusal(self, node):
-        wait_until(lambda: b"empty data directory" in node.get("/v1/ready")[1], 30, node.log_tail)
-        code, reason = node.get("/v1/ready")
-        self.assertEqual(code, 503)
-        self.assertIn(b"--ephemeral", reason)
-        with self.assertRaisesRegex(sqlite3.OperationalError, "readonly"):
-            execute(node.path("app.db"), "DELETE FROM t")
-        return reason.decode()
-
-    def test_idle_server_stops_before_its_first_write(self):
-        old, new = self.overlap()
-        content = add_rows(old.path("app.db"))
-        self.assertIn("only this node has 0 commits", self.await_refusal(new))
-        self.sluice("upgrade", "--url", new.url)
-        self.await_refusal(new)
-        self.assertEqual(count(new.path("app.db")), 50)
-        new.stop(status=1)
-        old.stop()
-        self.assertEqual(self.restored(), content)
-
-    def test_change_of_a_file_counts_too(self):
-        old, new = self.overlap()
-        write(old.path("file"), "after")
-        self.assertIn("this node has changed no file", self.await_refusal(new))
-
-    def test_database_that_both_servers_create_counts_too(self):
-        old, new = self.overlap()
-        add_rows(old.path("added.db"))
-        self.sync(old)
-        execute(new.path("added.db"), "CREATE TABLE own(x)")  # one commit, because its upload ends the writes
-        self.assertIn("added.db: another server", self.await_refusal(new))
-
-    def test_each_remedy_says_what_it_drops(self):
-        old, new = self.overlap()
-        add_rows(new.path("app.db"))
-        self.sync(new)
-        for _ in range(3):
-            execute(old.path("app.db"), "INSERT INTO t VALUES(NULL, 'old')")
-            old.position("app.db")
-        self.assertRegex(self.sync(old, code=1), r"drops 3 or more commits of this node;.* drops \d or more commits of the other writer.*--ephemeral")
-
-
 class ShortLives(BackupCase):
     user = ROOT
 

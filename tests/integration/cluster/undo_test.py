@@ -7,11 +7,12 @@ import pathlib
 import shutil
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
 import time
 
-from backup_case import FAST, BackupCase, add_rows, dump, now, retention
+from backup_case import FAST, BackupCase, add_rows, dump, execute, now, retention
 from cases import BINARY, ROOT, USER, as_root, as_user, wait_until
 from nodes import DIE_WITH_PARENT, detach, free_port, has_exited, small_disk
 from run_on_test import ON_PRIMARY, SingleAppCase, send
@@ -38,14 +39,17 @@ http.server.HTTPServer(("127.0.0.1", int(sys.argv[2])), App).serve_forever()
 """
 
 
-def interrupt_undo(case, node, *arguments):
-    """Kills `sluice undo` after it has begun to change the data."""
-    with node.hold("before-import") as reached, subprocess.Popen([BINARY, "undo", "--url", node.url, *arguments], stdout=subprocess.PIPE, text=True) as undo:
-        try:
-            reached()
-        finally:
-            undo.kill()
-        case.assertIn("stopping the application", undo.stdout.read())
+@contextlib.contextmanager
+def interrupted_undo(case, node, *arguments):
+    """Kills `sluice undo` after the data has begun to change. The node goes on at the end of the block."""
+    with node.hold("before-import") as reached:
+        with subprocess.Popen([BINARY, "undo", "--url", node.url, *arguments], stdout=subprocess.PIPE, text=True) as undo:
+            try:
+                reached()
+            finally:
+                undo.kill()
+            case.assertIn("stopping the application", undo.stdout.read())
+        yield
 
 
 class ApplicationCase(BackupCase):
@@ -213,19 +217,24 @@ class Undo(ApplicationCase):
         self.assertEqual(self.state(node), after)
         self.wait_state(node, "stopped")
 
-    def test_undo_that_is_killed_halfway_keeps_the_application_stopped_until_it_is_repeated(self):
+    def test_node_finishes_an_undo_after_a_crash_without_the_bucket(self):
         node = self.server()
         before, moment = self.install(node), now()
         self.upgrade(node)
-        interrupt_undo(self, node, moment)
-        node.stop()
+        with interrupted_undo(self, node, moment):
+            self.assertEqual(node.get("/v1/ready")[0], 503)
+            self.assertRaisesRegex(OSError, "busy", open, node.path("config"))
+            self.assertIn("finishing an undo", self.sluice("app", "start", code=1)[1])
+            node.kill()
+        os.rename(self.directory, self.directory + ".away")
+        pathlib.Path(self.directory).touch()
         node.start()
-        self.wait_state(node, "restoring")
-        self.assertRegex(self.sluice("status")[0], "ERROR .*half restored")
-        self.sluice("undo", moment)
+        self.wait_state(node, "running")
         self.assertEqual((self.state(node), len(self.lines("starts"))), (before, 2))
+        self.assertFalse(os.path.exists(f"{node.data}/tmp/restore/plan"))
+        node.kill()
 
-    def test_stop_by_the_operator_hides_no_unfinished_undo_and_outlasts_it(self):
+    def test_stop_by_the_operator_outlasts_an_undo_whose_command_was_killed(self):
         node = self.server()
         before, moment = self.install(node), now()
         self.upgrade(node)
@@ -233,14 +242,34 @@ class Undo(ApplicationCase):
             if stops_first:
                 self.sluice("app", "stop")
             add_rows(node.path("app.db"))
-            interrupt_undo(self, node, moment)
-            if not stops_first:
-                self.sluice("app", "stop")
-            self.wait_state(node, "restoring")
-            self.assertIn("stays stopped", self.sluice("undo", moment)[0])
+            with interrupted_undo(self, node, moment):
+                if not stops_first:
+                    self.sluice("app", "stop")
+                self.wait_state(node, "restoring")
             self.wait_state(node, "stopped")
             self.assertEqual(self.state(node), before)
             self.sluice("app", "start")
+
+    def test_large_database_returns_by_its_changed_pages(self):
+        node = self.server()
+        for journal_mode in "wal", "delete":
+            path = node.path(f"{journal_mode}.db")
+            execute(path, f"""PRAGMA journal_mode={journal_mode}; CREATE TABLE t(x); CREATE TABLE gone(y); INSERT INTO gone VALUES(1);
+                WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 3000) INSERT INTO t SELECT randomblob(3000) FROM c""")
+            self.sync(node)
+            before, moment = dump(path), now()
+            execute(path, "DELETE FROM t WHERE rowid % 100 = 0; DROP TABLE gone; CREATE TABLE new(z); INSERT INTO new VALUES(randomblob(300000))")
+            after = dump(path)
+            with contextlib.closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as reader:
+                if journal_mode == "delete":  # with a WAL, even a reader has a file open for writing
+                    reader.execute("SELECT * FROM new").fetchall()
+                out = self.sluice("undo", moment)[0]
+                self.assertEqual(reader.execute("SELECT y FROM gone").fetchall(), [(1,)])
+            self.assertNotIn("downloading", out)
+            self.assertEqual(dump(path), before)
+            self.assertNotIn("downloading", self.sluice("undo", out.split("sluice undo ")[1].split()[0])[0])
+            self.assertEqual(dump(path), after)
+        self.sluice("backup", "verify")
 
     def test_no_other_program_writes_meanwhile(self):
         node = self.server()
@@ -421,9 +450,8 @@ class Cluster(SingleAppCase):
         send(former, "POST", "/one")
         self.sluice("backup", "point", "add", "good", "--url", former.url)
         send(former, "POST", "/two")
-        with as_root():
-            interrupt_undo(self, former, "good")
-        former.kill()
+        with as_root(), interrupted_undo(self, former, "good"):
+            former.kill()
         successor = self.primary()
         wait_until(lambda: "half restored" in self.sluice("status", "--url", successor.url)[0], 30, successor.log_tail)
         self.sluice("undo", "good", "--url", successor.url)

@@ -5,6 +5,7 @@
 #include <gtest/gtest.h>
 #include <unistd.h>
 
+#include "api/in_place/switch.h"
 #include "base/os.h"
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest/extended_attributes.h"
@@ -59,7 +60,7 @@ std::string listing(const std::string& top) {
   return text;
 }
 
-class ModelNode final : public NodeApi, public Downloads {
+class ModelNode final : public NodeApi, public Downloads, private SwitchTarget {
  public:
   ModelNode() {
     fs::create_directories(top_.file("data/tmp"));
@@ -119,17 +120,25 @@ class ModelNode final : public NodeApi, public Downloads {
     is_only_writer_ = is_only_writer;
     return faults.at("set_only_writer");
   }
-  Result<Pos> import(const Import& import) override {
-    EXPECT_TRUE(is_only_writer_ && !application_runs);
-    TRY(faults.at("import"));
-    put(mount + "/" + import.name, content_of(import.path));
-    return scan(mount).databases.at(import.name).pos;
+  Result<void> switch_data() override {
+    TRY(faults.at("switch_data"));
+    return switch_to(decode_plan(content_of(data_ + kOfferedPlan)).value(), mount, data_, *this);
+  }
+  /// As the node does after a failure.
+  Result<void> finish() {
+    return switch_to(decode_plan(content_of(data_ + kAcceptedPlan)).value(), mount, data_, *this);
+  }
+  Result<void> import(const Import&) override {
+    return make_error(Errc::internal, "only for another machine");
   }
   Result<ClusterStatus> cluster() override { return ClusterStatus(); }
   Result<bool> verify_backup() override { return true; }
   Result<void> limit_last_upload() override { return {}; }
   Result<void> await_application() override { return {}; }
 
+  Result<std::optional<Pos>> changed_pages(const std::string&, const std::string&) override {
+    return std::nullopt;
+  }
   Result<bool> is_latest(const std::string&) override { return false; }
   Result<void> database(const std::string& path, const std::string& output) override {
     TRY_ASSIGN(const std::string content, download(path));
@@ -149,6 +158,21 @@ class ModelNode final : public NodeApi, public Downloads {
   bool is_interrupted() const override { return false; }
 
  private:
+  Result<NodeContents> contents() override { return contents(false); }
+  Result<void> begin_changes() override {
+    if (fs::exists(data_ + kOfferedPlan)) fs::rename(data_ + kOfferedPlan, data_ + kAcceptedPlan);
+    return {};
+  }
+  Result<Pos> import(const Change& change, const std::string& file, bool) override {
+    EXPECT_TRUE(is_only_writer_ && !application_runs);
+    TRY(faults.at("import"));
+    put(mount + "/" + change.path, content_of(file));
+    return scan(mount).databases.at(change.path).pos;
+  }
+  Result<void> check_pages(const std::string&, const std::string&, Checksum) override { return no_pages_; }
+  Result<Pos> commit_pages(const std::string&, const std::string&, Checksum) override { return no_pages_; }
+  bool is_stopping() const override { return false; }
+
   Result<std::string> download(const std::string& path) {
     EXPECT_TRUE(application_runs || was_interrupted) << "the application waits for the bucket";
     TRY(faults.at("download"));
@@ -157,6 +181,8 @@ class ModelNode final : public NodeApi, public Downloads {
   }
 
   const test::TempDir top_{test::TempDir::memory_parent()};
+  const std::string data_ = top_.file("data");
+  const Error no_pages_ = make_error(Errc::internal, "no pages are staged");
   bool is_only_writer_ = false;
 
  public:
@@ -208,7 +234,11 @@ TEST(Undo, SurvivesAnErrorOrAKillAtEachCall) {
         EXPECT_TRUE(is_unchanged || listing(node.mount) == listing(node.past));
       } else if (outcome) {  // only the node itself can fail that late
         EXPECT_THAT(node.faults.struck, testing::AnyOf("import", "contents"));
-        EXPECT_THAT(outcome->error().message, testing::HasSubstr("repeat the command"));
+        EXPECT_THAT(outcome->error().message, testing::HasSubstr("the node keeps clients out"));
+        const std::size_t downloads = node.downloaded.size();
+        node.finish().value();
+        EXPECT_EQ(listing(node.mount), listing(node.past));
+        EXPECT_EQ(node.downloaded.size(), downloads);
       }
       node.was_interrupted = true;
       node.undo().value();

@@ -114,7 +114,8 @@ class ModelMachine final : public Machine, public Systemd {
     Result<void> begin_restore() override { return unused_; }
     Result<void> end_restore() override { return unused_; }
     Result<void> set_only_writer(bool) override { return unused_; }
-    Result<Pos> import(const Import&) override { return unused_; }
+    Result<void> switch_data() override { return unused_; }
+    Result<void> import(const Import&) override { return unused_; }
 
    private:
     ModelMachine& m_;

@@ -5,7 +5,7 @@
 
 #include "api/node_contents.h"
 
-namespace sluice::host {
+namespace sluice {
 
 /// The state that the mount should get, by the paths in it.
 struct WantedState {
@@ -20,6 +20,7 @@ struct WantedState {
   std::map<std::string, DatabaseContent> databases{};
   storage::ManifestEntries parents{};  ///< the directories above `entries`, in case they are missing
   std::string service_user{};          ///< see storage::kServiceUserAttribute; may be empty
+  std::string version{};  ///< see storage::kVersionAttribute; an undo records it, unless it is empty
 };
 
 struct PresentState : NodeContents {
@@ -50,4 +51,4 @@ Result<InPlacePlan> plan_in_place(const WantedState& wanted, const PresentState&
 /// Such as "write uploads/a.jpg".
 std::string to_string(const Change& change);
 
-}  // namespace sluice::host
+}  // namespace sluice

@@ -1,11 +1,11 @@
-#include "host/restore/in_place_plan.h"
+#include "api/in_place/plan.h"
 
 #include <boost/range/adaptor/reversed.hpp>
 
 #include "config/config.h"
 #include "storage/tree/manifest/extended_attributes.h"
 
-namespace sluice::host {
+namespace sluice {
 namespace {
 
 using storage::EntryType;
@@ -182,4 +182,4 @@ std::string to_string(const Change& change) {
   return fmt::format("{} {}", kVerbs[static_cast<int>(change.kind)], change.path.empty() ? "." : change.path);
 }
 
-}  // namespace sluice::host
+}  // namespace sluice

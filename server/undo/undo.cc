@@ -1,0 +1,214 @@
+// Two marks in the data directory give the state. Each has the epoch in which it was set.
+//
+//   kUnfinishedUndo   the mount may have only a part of the accepted plan
+//   kHarmlessStop     the application is stopped for a restore, but the data is whole
+#include "server/undo/undo.h"
+
+#include <sys/file.h>
+
+#include <filesystem>
+
+#include "base/confined.h"
+#include "base/log.h"
+#include "base/test_hooks.h"
+#include "server/api/contents.h"
+#include "server/api/import.h"
+#include "server/backup/application_record.h"
+#include "server/undo/page_patch.h"
+#include "storage/tree/manifest/manifest_format.h"
+
+namespace sluice::server {
+namespace {
+
+constexpr const char* kHarmlessStop = "/stopped-for-restore";
+constexpr Duration kShortestPause = std::chrono::milliseconds(100);
+constexpr Duration kLongestPause = std::chrono::seconds(10);
+
+}  // namespace
+
+class Undo::Target final : public SwitchTarget {
+ public:
+  Target(Undo& undo, PrimaryRole& role, FunctionRef<Result<void>()> begin)
+      : undo_(undo), role_(role), begin_(begin) {}
+
+  Result<NodeContents> contents() override { return list_contents(undo_.node_, role_); }
+  Result<void> begin_changes() override { return begin_(); }
+  bool is_stopping() const override {
+    return undo_.is_stopping_ || undo_.hooks_.leading_role().get() != &role_;
+  }
+
+  Result<void> check_pages(const std::string& name, const std::string& pages, Checksum checksum) override {
+    TRY_ASSIGN(const auto database, find(name));
+    TRY_ASSIGN(const PagePatch patch, PagePatch::open(undo_.store_.fs(), pages, checksum));
+    return patch.check(*database);
+  }
+
+  Result<Pos> commit_pages(const std::string& name, const std::string& pages, Checksum checksum) override {
+    hold_point("before-import");
+    TRY_ASSIGN(const auto database, find(name));
+    TRY_ASSIGN(const PagePatch patch, PagePatch::open(undo_.store_.fs(), pages, checksum));
+    return role_.forwarding().write_locally(name, [&](storage::ForwardedWriter& writer) {
+      return patch.commit(undo_.store_, *database, writer);
+    });
+  }
+
+  // The command has compared the file with the backup's checksum. It returns as it was, even if it is
+  // encrypted or was damaged then.
+  Result<Pos> import(const Change& change, const std::string& file, bool force) override {
+    TRY(check_import_name(change.path));
+    DatabaseImport import{change.path, file, true, force, true};
+    if (change.entry.mode != 0) import.attributes = {change.entry.uid, change.entry.gid, change.entry.mode};
+    TRY(import_database(undo_.node_, role_, import, [this] { return is_stopping(); }));
+    TRY_ASSIGN(const auto database, find(change.path));
+    return database->pos();
+  }
+
+ private:
+  Result<std::shared_ptr<storage::Database>> find(const std::string& name) const {
+    auto database = undo_.store_.find(name);
+    if (database == nullptr) return make_error(Errc::not_found, "there is no database " + name);
+    return database;
+  }
+
+  Undo& undo_;
+  PrimaryRole& role_;
+  const FunctionRef<Result<void>()> begin_;
+};
+
+Undo::Undo(ApiNode& node, storage::Store& store, Hooks hooks)
+    : node_(node), store_(store), hooks_(std::move(hooks)), is_unfinished_(has_mark(kUnfinishedUndo)) {}
+
+void Undo::stop() {
+  is_stopping_ = true;
+  scheduler_.join();
+}
+
+Result<void> Undo::set_mark(const char* mark) {
+  return write_file_atomically(store_.fs(), store_.data_dir() + mark,
+                               as_bytes(std::to_string(store_.epochs().lineage()->number().value())));
+}
+
+Result<void> Undo::clear_mark(const char* mark) {
+  if (!has_mark(mark)) return {};
+  TRY(unlink_if_exists(store_.fs(), store_.data_dir() + mark));
+  return store_.fs().sync_directory(store_.data_dir());
+}
+
+bool Undo::has_mark(const char* mark) const {
+  return value_or(file_exists(store_.fs(), store_.data_dir() + mark), false, "a failing disk reports itself");
+}
+
+/// True if another node has led since. This node's data is then that node's.
+bool Undo::is_outdated(const char* mark) const {
+  const auto text = read_file(store_.fs(), store_.data_dir() + mark, 100);
+  if (text.has_error()) return false;
+  const Epoch since(parse_integer<std::uint64_t>(as_text(*text)).value_or(0));
+  const auto lineage = store_.epochs().lineage();
+  return std::ranges::any_of(lineage->epochs, [&](const storage::LineageEpoch& epoch) {
+    return epoch.number > since && epoch.primary != store_.node_id();
+  });
+}
+
+/// Returns nothing while a command is restoring.
+UniqueFd Undo::lock_out_commands() const {
+  UniqueFd lock;
+  if (confined::open(confined::absolute(store_.data_dir() + kRestoreLock), O_RDONLY | O_DIRECTORY, 0, lock) !=
+          0 ||
+      ::flock(lock.get(), LOCK_EX | LOCK_NB) != 0)
+    return {};
+  return lock;
+}
+
+// A command on another machine holds no lock, so its end cannot be seen.
+Result<void> Undo::note_stop() {
+  const MutexLock working(work_mutex_);
+  if (lock_out_commands() || hooks_.leading_role() == nullptr || is_unfinished_) return {};
+  start();
+  return set_mark(kHarmlessStop);
+}
+
+Result<void> Undo::forget_stop() {
+  const MutexLock working(work_mutex_);
+  return clear_mark(kHarmlessStop);
+}
+
+std::string Undo::problem() const {
+  const MutexLock lock(mutex_);
+  if (!is_unfinished_) return "";
+  if (error_.empty()) return "the node is finishing an undo, and keeps clients out";
+  return fmt::format(
+      "the node keeps clients out, because it cannot finish an undo: {}. It keeps trying. To accept the half "
+      "restored data instead, remove {}{}",
+      error_, store_.data_dir(), kUnfinishedUndo);
+}
+
+Result<void> Undo::perform_offered() {
+  const MutexLock working(work_mutex_);
+  pause_ = {};
+  start();
+  return perform(kOfferedPlan);
+}
+
+// Only an undo is repeated. Clients go on during the restore of a part, so that would erase their commits.
+Result<void> Undo::perform(const char* plan_file) {
+  const std::string& data = store_.data_dir();
+  const auto attempt = [&]() -> Result<void> {
+    const std::shared_ptr<PrimaryRole> role = hooks_.leading_role();
+    if (role == nullptr) return make_error(Errc::unavailable, "this node is not the primary");
+    TRY_ASSIGN(const Bytes text, read_file(store_.fs(), data + plan_file, 2 * storage::kMaxManifestBytes));
+    TRY_ASSIGN(StoredPlan plan, decode_plan(as_text(text)));
+    TRY_ASSIGN(const std::string mountpoint, canonical_path(node_.mountpoint()));
+    const bool is_undo = plan.wanted.extent == WantedState::Extent::everything;
+    const bool ends_stop = is_undo || has_mark(kHarmlessStop);
+    const backup::ApplicationVersion version = backup::decode_version(plan.wanted.version).version;
+    const auto begin = [&]() -> Result<void> {
+      TRY(store_.fs().rename(data + plan_file, data + kAcceptedPlan));
+      TRY(store_.fs().sync_directory(data + kStagingDirectory));
+      if (is_undo) TRY(set_mark(kUnfinishedUndo));
+      if (is_undo) is_unfinished_ = true;
+      return clear_mark(kHarmlessStop);
+    };
+    Target target(*this, *role, begin);
+    TRY(switch_to(std::move(plan), mountpoint, data, target));
+    if (!version.empty())
+      ignore_error(node_.application_record()->set_version({version, false}, [] { return false; }),
+                   "the next start records one");
+    if (ends_stop) TRY(set_mark(kHarmlessStop));
+    TRY(clear_mark(kUnfinishedUndo));
+    is_unfinished_ = false;
+    return {};
+  };
+  Result<void> done = attempt();
+  const MutexLock lock(mutex_);
+  error_ = done.has_error() ? done.error().message : "";
+  return done;
+}
+
+Result<void> Undo::finish_abandoned() {
+  if (is_unfinished_) {
+    LOG_INFO("finishing an interrupted undo");
+    TRY(perform(kAcceptedPlan));
+  }
+  TRY(hooks_.end_stop());
+  TRY(clear_mark(kHarmlessStop));
+  std::error_code ignored;
+  if (has_mark(kAcceptedPlan)) std::filesystem::remove_all(store_.data_dir() + kStagingDirectory, ignored);
+  return {};
+}
+
+void Undo::look() {
+  const MutexLock working(work_mutex_);
+  for (const char* mark : {kUnfinishedUndo, kHarmlessStop})
+    if (is_outdated(mark)) ignore_error(clear_mark(mark), "the next look tries again");
+  is_unfinished_ = has_mark(kUnfinishedUndo);
+  if (!is_unfinished_ && !has_mark(kHarmlessStop)) return;
+  const UniqueFd lock = hooks_.leading_role() != nullptr ? lock_out_commands() : UniqueFd();
+  const Result<void> done = lock ? finish_abandoned() : Result<void>();
+  if (lock) ::flock(lock.get(), LOCK_UN);  // a child that is starting may have a copy of the descriptor
+  if (done.has_error() && pause_ < kLongestPause)
+    LOG_ERROR("cannot finish a restore: {}", done.error().message);
+  pause_ = done.has_error() ? std::clamp(2 * pause_, kShortestPause, kLongestPause) : kShortestPause;
+  scheduler_.schedule("", deadline_in(pause_));
+}
+
+}  // namespace sluice::server

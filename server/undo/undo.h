@@ -1,0 +1,64 @@
+#pragma once
+
+#include "api/in_place/switch.h"
+#include "base/scheduler.h"
+#include "server/api/api.h"
+#include "server/roles/primary_role.h"
+
+namespace sluice::server {
+
+/// Makes the changes of a restore in place that a command has prepared, and finishes an undo whose command or
+/// whose former process has ended (docs/internals/operations.md). Thread-safe.
+class Undo {
+ public:
+  struct Hooks {
+    std::function<std::shared_ptr<PrimaryRole>()> leading_role;  ///< nullptr unless the node leads
+    std::function<Result<void>()> end_stop;  ///< lets an application that was stopped for a restore start
+  };
+
+  /// `node` outlives it, and is not used before start().
+  Undo(ApiNode& node, storage::Store& store, Hooks hooks);
+
+  void start() { scheduler_.schedule("", monotonic_now()); }
+  /// Interrupts the changes, and waits for the node's own attempt. The next process goes on.
+  void stop();
+
+  /// Call before the application is stopped for a restore, unless the data may be half restored already. The
+  /// stop then ends if the command does before it has changed anything.
+  Result<void> note_stop() EXCLUDES(work_mutex_);
+  /// Performs the plan that the command has offered. If an undo fails after its first change, the node keeps
+  /// trying. Blocks.
+  Result<void> perform_offered() EXCLUDES(work_mutex_, mutex_);
+  /// Call before the application is started by a command.
+  Result<void> forget_stop() EXCLUDES(work_mutex_);
+
+  /// True while the mount may have a part of an undo, and must keep clients out.
+  const std::atomic<bool>& is_unfinished() const { return is_unfinished_; }
+  /// Empty unless is_unfinished().
+  std::string problem() const EXCLUDES(mutex_);
+
+ private:
+  class Target;
+
+  void look() EXCLUDES(work_mutex_, mutex_);
+  Result<void> finish_abandoned() REQUIRES(work_mutex_);
+  Result<void> perform(const char* plan_file) REQUIRES(work_mutex_) EXCLUDES(mutex_);
+  Result<void> set_mark(const char* mark);
+  Result<void> clear_mark(const char* mark);
+  bool has_mark(const char* mark) const;
+  bool is_outdated(const char* mark) const;
+  UniqueFd lock_out_commands() const;
+
+  ApiNode& node_;
+  storage::Store& store_;
+  const Hooks hooks_;
+  std::atomic<bool> is_unfinished_;
+  std::atomic<bool> is_stopping_{false};
+  Mutex work_mutex_{"Undo.work"};  ///< held while the data changes
+  Duration pause_ GUARDED_BY(work_mutex_){};
+  mutable Mutex mutex_{"Undo"};
+  std::string error_ GUARDED_BY(mutex_);  ///< of the last attempt
+  Scheduler scheduler_{"undo", 1, [this](const std::string&) { look(); }};
+};
+
+}  // namespace sluice::server

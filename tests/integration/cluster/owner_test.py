@@ -1,0 +1,139 @@
+"""Every backup has one owner (I25)."""
+
+import concurrent.futures
+import os
+import pathlib
+import shutil
+import signal
+import sqlite3
+
+from backup_case import BackupCase, add_rows, dump, execute
+from cases import ROOT, as_root, wait_until
+
+
+class Owner(BackupCase):
+    user = ROOT
+
+    def production(self):
+        node = self.backed_up("old")
+        content = add_rows(node.path("app.db"))
+        self.sync(node)
+        return node, content
+
+    def await_reason(self, node, text):
+        def has_text():
+            try:
+                return text in node.get("/v1/ready")[1].decode()
+            except OSError:
+                return False
+        wait_until(has_text, 30, node.log_tail)
+
+    def assert_refuses_writes(self, node, cause):
+        self.assertEqual(node.get("/v1/ready")[0], 503)
+        self.assertRegex(node.status()["overlap"], f"accepts no writes, because .*{cause}.*empty data directory.*sluice repair backup")
+        with self.assertRaisesRegex(sqlite3.OperationalError, "readonly"):
+            execute(node.path("app.db"), "DELETE FROM t")
+
+    def test_new_server_waits_while_the_owner_runs(self):
+        old, _ = self.production()
+        new = self.backed_up("new", start=False)
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            started = pool.submit(new.start)
+            self.await_reason(new, "is running, and owns the backup")
+            content = add_rows(old.path("app.db"))
+            self.sync(old)
+            old.stop()
+            started.result()
+        self.assertEqual(dump(new.path("app.db")), content)
+
+    def test_replaced_server_stops_its_writes_and_remembers_that(self):
+        old, _ = self.production()
+        worker = old.worker()
+        os.kill(worker, signal.SIGSTOP)
+        try:
+            new = self.backed_up("new")
+            content = add_rows(new.path("app.db"))
+            self.sync(new)
+        finally:
+            os.kill(worker, signal.SIGCONT)
+        self.await_reason(old, "accepts no writes")
+        self.assert_refuses_writes(old, "owns the backup")
+        self.assertIn("is running", self.sluice("repair", "backup", "--url", old.url, code=1)[1])
+        self.sluice("upgrade", "--url", old.url)
+        self.assert_refuses_writes(old, "owns the backup")
+        old.stop(status=1)
+        new.stop()
+        self.assertEqual(self.restored(), content)
+
+        os.rename(self.directory, self.directory + ".away")
+        pathlib.Path(self.directory).touch()  # the store cannot answer
+        old.start()
+        self.assert_refuses_writes(old, "owns the backup")
+        old.stop(status=1)
+        old.extra[1] = self.url()[:-1] + "-new"
+        old.start()
+        add_rows(old.path("app.db"))
+        self.sync(old)
+
+    def test_trial_that_has_written_nothing_gives_the_backup_back(self):
+        old, _ = self.production()
+        old.stop()
+        self.backed_up("trial").stop()
+        old.start()
+        content = add_rows(old.path("app.db"))
+        self.sync(old)
+        self.assertEqual(self.restored(), content)
+
+    def test_copy_of_the_data_directory_leaves_the_running_original_alone(self):
+        old, _ = self.production()
+        old.stop()
+        copy = self.backed_up("copy", start=False)
+        shutil.copytree(old.data, copy.data, dirs_exist_ok=True)
+        old.start()
+        self.sync(old)
+        for _ in range(2):  # at its second start, it no longer looks like a copy
+            copy.start()
+            self.assert_refuses_writes(copy, "is running")
+            copy.stop(status=1)
+        content = add_rows(old.path("app.db"))
+        self.sync(old)
+        self.assertEqual(self.restored(), content)
+
+    def test_server_on_an_older_disk_confirms_nothing_until_it_is_told_to(self):
+        for change in lambda node: add_rows(node.path("app.db")), lambda node: pathlib.Path(node.path("file")).write_bytes(b"newer"):
+            node = self.backed_up(f"node{next(self.outputs)}")
+            content = add_rows(node.path("app.db"))
+            node.stop()
+            shutil.copytree(node.data, node.data + ".snapshot")
+            node.start()
+            change(node)
+            node.stop()
+            with as_root():
+                shutil.rmtree(node.data)
+                os.rename(node.data + ".snapshot", node.data)
+            node.start()
+            self.assert_refuses_writes(node, "that this node lacks")
+            self.assertEqual(dump(node.path("app.db")), content)
+            self.sluice("repair", "backup", "--url", node.url)
+            self.assertEqual(self.restored(), content)
+            content = add_rows(node.path("app.db"))
+            node.stop()
+            self.assertEqual(self.restored(), content)
+
+    def test_server_that_finds_a_newer_state_after_its_start_steps_down(self):
+        old, _ = self.production()
+        old.stop()
+        new = self.backed_up("new")
+        content = add_rows(new.path("app.db"))
+        new.stop()
+        os.rename(self.directory, self.directory + ".away")
+        pathlib.Path(self.directory).touch()
+        old.start()
+        add_rows(old.path("only here.db"))
+        os.unlink(self.directory)
+        os.rename(self.directory + ".away", self.directory)
+        self.await_reason(old, "accepts no writes")
+        self.assert_refuses_writes(old, "which has other data")
+        self.assertEqual(self.restored(), content)
+        self.assertFalse(os.path.exists(f"{self.directory}/only here.db"))
+        old.stop(status=1)
