@@ -69,8 +69,13 @@ Result<ClusterStatus> get_cluster_status(const ApiClient& client) {
 
 Result<ApiClient> primary_client(const NodeArguments& arguments) {
   TRY_ASSIGN(ApiClient client, make_client(arguments));
-  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/primary")));
-  const boost::json::value primary = boost::json::parse(reply.body);
+  const Result<net::HttpResponse> reply = expect_ok(client.get("/v1/primary"));
+  // A server that has lost its backup gets no primary by waiting.
+  if (reply.has_error() && reply.error().code == Errc::unavailable)
+    if (const auto status = get_status(client); status.has_value() && status->contains("overlap"))
+      return make_error(Errc::position, net::json_text(*status, "/overlap"));
+  TRY(reply);
+  const boost::json::value primary = boost::json::parse(reply->body);
   if (primary.at("is_primary").as_bool()) return client;
   return client.with_url(std::string(primary.at("url").as_string()));
 }

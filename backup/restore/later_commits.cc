@@ -10,7 +10,7 @@ namespace sluice::backup {
 namespace {
 
 Result<Heads> read_heads(ObjectStore& store) {
-  Mutex mutex{"Recovery.sources"};
+  Mutex mutex{"LaterCommits"};
   Heads heads;
   TRY(find_archives(store, {}, [&](const std::string& name, const Catalog& catalog) -> Result<void> {
     if (catalog.empty()) return {};

@@ -161,7 +161,6 @@ paths:
         - *progress
         - {name: replace, in: query, schema: *boolean}
         - {name: force, in: query, schema: *boolean, description: "With replace, also replaces a database that the primary does not serve"}
-        - {name: staged, in: query, schema: *string, description: "Imports this file of DATA/tmp/restore, unchecked, instead of the body"}
         - {name: private, in: query, schema: *boolean, description: Gives a new database the mode 0600}
         - {name: owner, in: query, schema: *string, description: "UID:GID of a new database; needs mode"}
         - {name: mode, in: query, schema: *string, description: Octal; needs owner}
@@ -333,6 +332,11 @@ paths:
            responses: &changed {"200": {description: Done, content: {application/json: {schema: {type: object}}}}, default: *error}}
   /v1/backup/limit-last-upload:
     post: {operationId: limitLastUpload, summary: Makes the coming stop wait only a moment for the backup, x-role: admin, responses: *changed}
+  /v1/backup/pin:
+    post: {operationId: pinPoint, summary: Keeps a restore point for the continuous period, x-role: admin,
+           parameters: [{name: url, in: query, description: The store, schema: *string}, {name: timestamp, in: query, required: true, schema: *string}], responses: *changed}
+  /v1/restore:
+    post: {operationId: restore, summary: Makes the changes that a command has prepared in the data directory, x-role: admin, responses: *changed}
   /v1/contents:
     get: {operationId: contents, summary: Describes every path in the primary's mount, x-role: admin,
           parameters: [{name: verify, in: query, description: Reads all data to find damage, schema: *boolean}],
@@ -463,6 +467,7 @@ components:
         recovery: *string
         recovery_failing: *boolean
         overlap: *string
+        unfinished_undo: *string
         pending_databases: *integer
         follower:
           type: object

@@ -68,10 +68,11 @@ class OpenApi(ClusterCase):
         self.call(first, "POST", "/v1/databases/a.db/import", body=pathlib.Path(self.database_file("a.db", journal_mode="wal")).read_bytes())
         settled_position(first, second, "a.db")
         self.call(first, "GET", "/v1/barrier/" + self.call(first, "POST", "/v1/barrier")["token"])
-        for action in ("sync", "verify", "take-over", "add-point?name=a", "remove-point?name=a", "shorten", "limit-last-upload"):
+        for action in ("sync", "verify", "take-over", "add-point?name=a", "remove-point?name=a", "shorten", "limit-last-upload", "pin?timestamp=2020-01-01T00:00:00Z"):
             self.call(first, "POST", "/v1/backup/" + action)
         self.call(second, "POST", "/v1/backup/sync", 503)
         self.call(first, "GET", "/v1/contents")
+        self.call(first, "POST", "/v1/restore", 404)
         self.call(first, "GET", "/v1/application/user")
         self.call(first, "POST", "/v1/application/version?record=before%0Aapp%091%0A")
         self.call(first, "GET", "/v1/application/version")

@@ -274,6 +274,19 @@ class Node:
     def wait_ready(self, seconds=60):
         wait_until(lambda: self.get("/v1/ready")[0] == 200, seconds, f"{self.name} ready")
 
+    def await_refusal(self, text):
+        """Waits until the node says that it is not ready because of `text`."""
+        wait_until(lambda: text in self.get("/v1/ready")[1].decode(), 30, self.log_tail)
+
+    @contextlib.contextmanager
+    def frozen(self):
+        worker = self.worker()
+        os.kill(worker, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.kill(worker, signal.SIGCONT)
+
     def alive(self):
         if self.process is None or self.process.poll() is not None:
             return False

@@ -266,8 +266,9 @@ class Success(LossCase):
         with as_root():
             os.remove(self.directory + "/.sluice/heartbeat")  # as in a backup of Litestream
         other.start()
-        self.sync(other, code=1)
+        self.assertIn("has other data", self.sluice("backup", "flush", "--url", other.url, code=1)[1])
         self.assertEqual(self.objects(".sluice/heartbeat"), [])
+        other.stop(status=1)
 
     def test_verify_of_an_empty_node_fails(self):
         node = self.backed_up()

@@ -3,6 +3,7 @@
 import contextlib
 import glob
 import os
+import shutil
 import sqlite3
 import subprocess
 import time
@@ -73,11 +74,15 @@ class Verification(TrustCase):
     def test_backup_with_another_cluster_s_content_fails_until_it_is_taken_over(self):
         node = self.backed_up()
         content = self.write_history(node, 1)[0][1]
+        node.stop()
         staging = self.backed_up("staging")
         execute(staging.path("app.db"), "CREATE TABLE staged(a)")
         staging.stop()
-        self.assertIn("another node or cluster", self.sluice("backup", "verify", "--url", node.url, code=1)[0])
-        self.assertIn("app.db", self.failing(node))
+        with as_root():
+            shutil.rmtree(f"{self.directory}/.sluice/owner")  # as in a backup of 0.3
+        node.start()
+        node.await_refusal("another node or cluster")
+        self.assertIn("another node or cluster", self.sluice("backup", "verify", "--url", node.url, code=1)[1])
         self.sluice("repair", "backup", "--url", node.url)
         wait_until(lambda: not self.failing(node), 60, "a repeated verification succeeds")
         self.assertEqual(self.restored(), content)

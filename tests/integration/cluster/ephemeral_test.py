@@ -446,14 +446,14 @@ class Refusals(BucketCase):
         self.assertEqual(dump(self.await_lead(self.server()).path("app.db")), content)
 
     def test_server_that_a_plain_one_overtakes_stops_and_keeps_its_data_to_itself(self):
-        first = self.await_lead(self.server())
+        first = self.await_lead(self.server(*FAST))
         add_rows(first.path("app.db"))
         self.sluice("backup", "flush", "--url", first.url)
-        plain = self.server(ephemeral=False)
-        content = add_rows(plain.path("app.db"))
-        plain.stop()
-        add_rows(first.path("app.db"), 1)
-        wait_until(lambda: b"only this node has 1 or more" in first.get("/v1/ready")[1], 30, first.log_tail)
+        with first.frozen():
+            plain = self.server(ephemeral=False)
+            content = add_rows(plain.path("app.db"))
+            plain.stop()
+        first.await_refusal("which has other data")
         second = self.await_lead(self.server())
         self.assertEqual(dump(second.path("app.db")), content)
         add_rows(second.path("app.db"))

@@ -385,7 +385,7 @@ class Storage(FilesBackupCase):
         second.stop()
         second.extra += ["--backup", self.url(), *FAST]
         second.start()
-        self.assertIn("has files that this node lacks, such as a", self.sync(second, code=1))
+        second.await_refusal("accepts no writes")
         self.assertEqual(os.listdir(self.restored_tree()), ["a"])
         self.sluice("repair", "backup", "--url", second.url)
         self.assertEqual(os.listdir(self.restored_tree()), ["b"])

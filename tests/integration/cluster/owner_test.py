@@ -4,11 +4,10 @@ import concurrent.futures
 import os
 import pathlib
 import shutil
-import signal
 import sqlite3
 
 from backup_case import BackupCase, add_rows, dump, execute
-from cases import ROOT, as_root, wait_until
+from cases import ROOT, as_root
 
 
 class Owner(BackupCase):
@@ -20,14 +19,6 @@ class Owner(BackupCase):
         self.sync(node)
         return node, content
 
-    def await_reason(self, node, text):
-        def has_text():
-            try:
-                return text in node.get("/v1/ready")[1].decode()
-            except OSError:
-                return False
-        wait_until(has_text, 30, node.log_tail)
-
     def assert_refuses_writes(self, node, cause):
         self.assertEqual(node.get("/v1/ready")[0], 503)
         self.assertRegex(node.status()["overlap"], f"accepts no writes, because .*{cause}.*empty data directory.*sluice repair backup")
@@ -37,26 +28,26 @@ class Owner(BackupCase):
     def test_new_server_waits_while_the_owner_runs(self):
         old, _ = self.production()
         new = self.backed_up("new", start=False)
+
+        def go_on_and_stop():
+            try:
+                new.await_refusal("is running, and owns the backup")
+                return add_rows(old.path("app.db"))
+            finally:
+                old.stop()
         with concurrent.futures.ThreadPoolExecutor() as pool:
-            started = pool.submit(new.start)
-            self.await_reason(new, "is running, and owns the backup")
-            content = add_rows(old.path("app.db"))
-            self.sync(old)
-            old.stop()
-            started.result()
+            stopped = pool.submit(go_on_and_stop)
+            new.start()
+        content = stopped.result()
         self.assertEqual(dump(new.path("app.db")), content)
 
     def test_replaced_server_stops_its_writes_and_remembers_that(self):
         old, _ = self.production()
-        worker = old.worker()
-        os.kill(worker, signal.SIGSTOP)
-        try:
+        with old.frozen():
             new = self.backed_up("new")
             content = add_rows(new.path("app.db"))
             self.sync(new)
-        finally:
-            os.kill(worker, signal.SIGCONT)
-        self.await_reason(old, "accepts no writes")
+        old.await_refusal("accepts no writes")
         self.assert_refuses_writes(old, "owns the backup")
         self.assertIn("is running", self.sluice("repair", "backup", "--url", old.url, code=1)[1])
         self.sluice("upgrade", "--url", old.url)
@@ -132,7 +123,7 @@ class Owner(BackupCase):
         add_rows(old.path("only here.db"))
         os.unlink(self.directory)
         os.rename(self.directory + ".away", self.directory)
-        self.await_reason(old, "accepts no writes")
+        old.await_refusal("accepts no writes")
         self.assert_refuses_writes(old, "which has other data")
         self.assertEqual(self.restored(), content)
         self.assertFalse(os.path.exists(f"{self.directory}/only here.db"))
