@@ -116,7 +116,7 @@ class LargeUpload(HistoryCase, S3Case):
         self.sync(node)
         Path(node.path("photo")).write_bytes(os.urandom(30_000_000))  # five minutes at that rate
         newest = add_rows(node.path("app.db"))
-        wait_until(lambda: self.restored() == newest, 60, node.log_tail, interval=0.2)
+        self.wait_restorable(newest, node)
         self.assertGreater(self.backup_status(node)["bytes_left"], 0)
         directory = self.output()
         self.assertIn("has newer commits", "".join(self.sluice("restore", "--all", "-o", directory, self.url())))
@@ -128,6 +128,28 @@ class LargeUpload(HistoryCase, S3Case):
         node.start()
         self.sync(node)
         self.assertEqual(self.restored_all(), (newest, "one"))
+
+    def test_replacement_takes_the_last_point_and_keeps_the_later_commits(self):
+        node = self.node("primary", extra=["--backup", self.url() + "&limit-upload=100", *FAST])
+        complete = self.save(node, "one")
+        self.sync(node)
+        Path(node.path("photo")).write_bytes(os.urandom(30_000_000))
+        newest = add_rows(node.path("app.db"))
+        self.wait_restorable(newest, node)
+        self.wipe(node)
+        node.extra[1] = self.url()
+        for _ in range(2):
+            node.start()
+            self.assertEqual(dump(node.path("app.db")), complete[0])
+            self.sync(node)
+            self.assertEqual(self.restored_all(), complete)
+            self.assertIn("lost in a failover or a recovery", self.sluice("status", "--url", node.url)[0])
+            (kept,) = self.backup_status(node)["named_points"]
+            self.assertEqual(self.restored("app.db", "--point", kept["name"]), newest)
+            self.wipe(node)
+
+    def wait_restorable(self, content, node):
+        wait_until(lambda: self.restored() == content, 60, node.log_tail, interval=0.2)
 
     def test_restore_does_not_mix_a_database_that_is_behind_with_newer_files(self):
         proxy = self.proxy()

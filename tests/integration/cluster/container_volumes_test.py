@@ -157,6 +157,8 @@ class OneMachine(VolumeCase):
         with contextlib.closing(open_database(old)) as db:
             file = os.open(old + "/a.txt", os.O_WRONLY | os.O_APPEND)
             add(old, "lost")
+            with contextlib.closing(sqlite3.connect(old + "/unsent.db")) as unsent:
+                unsent.execute("CREATE TABLE t(x)")
             two.command("volumes", "take-over", "--force", "--config", two.config, "data")
             new = two.attach()
             self.one.link.heal()
@@ -173,6 +175,9 @@ class OneMachine(VolumeCase):
         self.assertIn("No problems", two.status())
         two.release(new)
         self.visit(two, "a", name="copy", **{"from": "data"})
+        self.one.command("volumes", "take-over", "--config", self.one.config, "data")
+        self.assertNotIn("unsent.db", os.listdir(self.one.attach()))
+        self.assertTrue(glob.glob(f"{self.one.directory}/data/data/lost+found/**/*unsent*", recursive=True))
 
     def test_fenced_machine_leaves_the_volume_to_its_successor(self):
         two = self.host("two")
