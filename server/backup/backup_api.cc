@@ -43,6 +43,7 @@ Result<net::ServerResponse> remove_point(const NodeBackup::Destinations& destina
 Result<net::ServerResponse> shorten_retention(const NodeBackup::Destinations& destinations, bool is_dry_run) {
   boost::json::array results;
   for (const auto& destination : destinations) {
+    TRY(destination->shorten_retention(true));  // just after a start, the status has not seen the history yet
     if (!destination->status().points_beyond_settings) continue;
     TRY_ASSIGN(const auto removed, destination->shorten_retention(is_dry_run));
     boost::json::object result{{"url", clean_utf8(destination->status().url)}, {"points", removed.size()}};
