@@ -144,8 +144,8 @@ class LargeUpload(HistoryCase, S3Case):
             self.sync(node)
             self.assertEqual(self.restored_all(), complete)
             self.assertIn("lost in a failover or a recovery", self.sluice("status", "--url", node.url)[0])
-            (kept,) = self.backup_status(node)["named_points"]
-            self.assertEqual(self.restored("app.db", "--point", kept["name"]), newest)
+            (kept,) = set(re.findall(r"later-commits-\d+", self.sluice("backup", "list", self.url())[0]))
+            self.assertEqual(self.restored("app.db", "--point", kept), newest)
             self.wipe(node)
 
     def wait_restorable(self, content, node):
