@@ -852,15 +852,15 @@ Result<void> Destination::await_files(storage::Manifest::Cursor end, Patience pa
       tree_saved_.wait_until(tree_outcome_mutex_, deadline_in(kPoll));
     }
   }
-  if (tree_.uploaded_end() >= end) return {};
+  // With `sync: backup`, a restore must keep taking the latest uploads, because they have confirmed commits.
+  if (tree_.uploaded_end() >= end || waiters_ != nullptr) return {};
   for (auto known = ahead_of_files_.load();
        known < end && !ahead_of_files_.compare_exchange_weak(known, end);) {
   }
   return history_.mark_unfinished_upload();
 }
 
-/// See UploadContext::write_large. With `sync: backup`, a restore must keep taking the latest uploads,
-/// because they have confirmed commits.
+/// See UploadContext::write_large, and await_files().
 Result<void> Destination::write_large(FunctionRef<Result<void>()> write) {
   if (waiters_ != nullptr) return write();
   ++large_writes_;

@@ -160,6 +160,8 @@ Recovery::Recovery(storage::Store& local, const Claimant& claimant,
     : local_(local),
       remotes_(std::move(remotes)),
       ownerships_(ownerships_of(remotes_, local, claimant)),
+      renewal_interval_(
+          std::chrono::milliseconds(std::max<std::int64_t>(claimant.heartbeat_interval_ms / 2, 500))),
       restore_from_(std::move(restore_from)),
       excluded_(std::move(excluded)),
       restore_time_ms_(restore_time_ms),
@@ -193,7 +195,15 @@ void Recovery::set_activity(std::string text) {
   activity_ = std::move(text);
 }
 
+// Otherwise the former owner could take the backup back during a long download.
+void Recovery::renew_claims() {
+  for (const auto& ownership : ownerships_)
+    ignore_error(ownership->renew(), "the node checks its claim again before it uploads");
+  renewals_.schedule("", deadline_in(renewal_interval_));
+}
+
 void Recovery::run() {
+  renewals_.schedule("", deadline_in(renewal_interval_));
   std::optional<Errc> last_code;
   for (unsigned attempt = 0;; ++attempt) {
     Result<void> done = choose_stores();

@@ -13,6 +13,7 @@
 #include "backup/restore/replay.h"
 #include "backup/store/object_store.h"
 #include "base/mutex.h"
+#include "base/scheduler.h"
 #include "storage/tree/manifest/manifest_format.h"
 #include "storage/tree/placement.h"
 
@@ -87,6 +88,7 @@ class Recovery {
   using Sources = std::vector<Source>;  ///< of one database, the latest first
 
   void run() EXCLUDES(mutex_);
+  void renew_claims();
   Result<void> choose_stores();
   Result<void> choose_moment();
   Result<void> choose_latest_state();
@@ -112,6 +114,7 @@ class Recovery {
   storage::Store& local_;
   const std::vector<std::unique_ptr<ObjectStore>> remotes_;
   const std::vector<std::unique_ptr<Ownership>> ownerships_;  ///< of remotes_
+  const Duration renewal_interval_;
   const std::unique_ptr<ObjectStore> restore_from_;
   const storage::LocalPatterns excluded_;
   const std::optional<std::int64_t> restore_time_ms_;
@@ -132,6 +135,7 @@ class Recovery {
   std::map<std::string, Replayed> staged_;
   std::map<std::string, Source> deferred_;     ///< each head has an origin
   std::map<std::string, Error> unrestorable_;  ///< no store has their latest state intact
+  Scheduler renewals_{"recovery-claim", 1, [this](const std::string&) { renew_claims(); }};
   std::thread thread_;
 };
 

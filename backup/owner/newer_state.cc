@@ -2,8 +2,8 @@
 
 #include "backup/archive/history.h"
 #include "backup/archive/tree.h"
-#include "storage/tree/manifest/manifest.h"
 #include "base/timestamp.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::backup {
 

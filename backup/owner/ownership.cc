@@ -15,9 +15,11 @@ bool Ownership::is_own(const Claim& claim) const {
            std::ranges::contains(lineage_->epochs, claim.node, &storage::LineageEpoch::primary);
   if (claim.cluster != lineage_->cluster) return false;
   if (self_.is_elected && claim.claimant.is_elected) return true;  // their lease decides
-  const bool is_doubted = standing_ == Standing::doubted ||
-                          (standing_ == Standing::leading &&
-                           lineage_->current()->start == storage::EpochStart::static_lease_on_copy);
+  const auto is_later_copy = [&claim](const storage::LineageEpoch& epoch) {
+    return epoch.number > claim.epoch && epoch.start == storage::EpochStart::static_lease_on_copy;
+  };
+  const bool is_doubted =
+      standing_ == Standing::doubted || std::ranges::any_of(lineage_->epochs, is_later_copy);
   return lineage_->find({claim.epoch, claim.epoch_id}) != nullptr && (is_same_node || !is_doubted);
 }
 
@@ -107,6 +109,14 @@ Result<void> Ownership::confirm() {
 void Ownership::note_heartbeat(MonotonicTime began) {
   const MutexLock lock(mutex_);
   if (number_) held_until_ = began + ownership_period(self_);
+}
+
+Result<void> Ownership::renew() {
+  const MutexLock lock(mutex_);
+  if (!number_) return {};
+  TRY(write_claim(store_, own_claim(*number_ + 1), local_.clock().wall_ms()));
+  ++*number_;
+  return {};
 }
 
 // It keeps its number and its period, so that late work of this term does not claim the backup again.

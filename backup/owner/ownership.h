@@ -37,6 +37,8 @@ class Ownership {
   Result<void> confirm() EXCLUDES(mutex_);
   /// Begins another period, after a confirm() and a heartbeat that have both followed `began`.
   void note_heartbeat(MonotonicTime began) EXCLUDES(mutex_);
+  /// The sign of life of a node that writes no heartbeats yet.
+  Result<void> renew() EXCLUDES(mutex_);
   /// Lets a successor take over at once. The node must upload nothing afterwards.
   Result<void> release() EXCLUDES(mutex_);
 

@@ -265,9 +265,9 @@ struct Handlers {
   }
   static void setxattr(fuse_req_t req, fuse_ino_t ino, const char* name, const char* value, std::size_t size,
                        int flags) {
+    if (name == std::string_view(storage::kOnlyWriterAttribute))  // also while clients are kept out
+      return call(req, [&](Operations& ops, Request r) { r.error(ops.only_writer.set(r, size != 0)); });
     change(req, [&](Operations& ops, Request r) {
-      if (name == std::string_view(storage::kOnlyWriterAttribute))
-        return r.error(ops.only_writer.set(r, size != 0));
       ops.forwarded.set_attribute(std::move(r), InodeId(ino), name, std::string(value, size), flags);
     });
   }

@@ -4,6 +4,7 @@
 
 #include "base/os.h"
 #include "base/parallel.h"
+#include "host/instance.h"
 #include "host/restore/staging.h"
 #include "process/exit_code.h"
 
@@ -49,6 +50,9 @@ class InPlaceRestore {
 
     if (description_.has_unfinished_undo && !is_undo())
       return make_error(Errc::busy, "the node has not finished an undo yet; see `sluice status`");
+    // After a failover, only the stop shows that an undo is unfinished, and a part must not end it.
+    const bool ends_stop = is_undo() || !description_.is_half_restored || !description_.is_accessible ||
+                           path_exists(description_.data_dir + kAcceptedPlan);
     const bool may_patch =
         is_undo() && !options_.force && !options_.keeps_running && !description_.is_half_restored;
     TRY_ASSIGN(staging_, Staging::open(description_, wanted_,
@@ -68,7 +72,10 @@ class InPlaceRestore {
       return description_.is_accessible && staging_->withdraw() ? give_up(switched.error())
                                                                 : leave_unfinished(switched.error());
     report_changes();
-    const Result<void> resumed = resume_writers(description_.is_half_restored && !is_undo());
+    if (!ends_stop)
+      print_line(
+          "the application stays stopped, because an earlier undo has not finished; see `sluice status`");
+    const Result<void> resumed = resume_writers(!ends_stop);
     if (const auto saved = save(kLastUploadLimit); saved.has_error() && saved.error().code != Errc::deadline)
       print_error("warning: the data is restored, but " + saved.error().message);
     return resumed;
@@ -133,6 +140,7 @@ class InPlaceRestore {
     for (int round = 1; round <= kMaxRounds && !staging_->missing(plan_).empty(); ++round) {
       TRY(staging_->fetch(plan_, present_, downloads_));
       TRY(save_present());
+      TRY(staging_->refresh_pages(plan_, downloads_));
     }
     return staging_->check_room(plan_, present_);
   }
@@ -217,11 +225,14 @@ class InPlaceRestore {
 
   Error leave_unfinished(const Error& error) {
     staging_->keep();
+    if (!is_undo())
+      return with_context(
+          "only a part is restored, so the application stays stopped; fix the cause, and repeat the command",
+          error);
     return with_context(
-        is_undo()
+        path_exists(description_.data_dir + kUnfinishedUndo)
             ? "the undo is not finished yet; the node keeps clients out and goes on, as `sluice status` shows"
-            : "only a part is restored, so the application stays stopped; fix the cause, and repeat the "
-              "command",
+            : "the data is either unchanged or completely undone; `sluice undo --dry-run` shows which",
         error);
   }
 

@@ -5,6 +5,7 @@
 
 #include <filesystem>
 
+#include "api/in_place/file_changes.h"
 #include "backup/archive/named_points.h"
 #include "backup/archive/pack_reader.h"
 #include "backup/archive/policy.h"
@@ -22,7 +23,6 @@
 #include "host/versions.h"
 #include "process/exit_code.h"
 #include "storage/tree/manifest/extended_attributes.h"
-#include "api/in_place/file_changes.h"
 #include "storage/types/database_name.h"
 
 namespace sluice::host {

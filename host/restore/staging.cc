@@ -164,6 +164,13 @@ Result<void> Staging::fetch_pages(const Change& change, Downloads& downloads) {
   return {};
 }
 
+Result<void> Staging::refresh_pages(const InPlacePlan& plan, Downloads& downloads) {
+  for (const Change& change : plan.changes)
+    if (change.kind == Change::Kind::import_database && patched_.contains(change.path))
+      TRY(fetch_pages(change, downloads));
+  return {};
+}
+
 Result<void> Staging::fetch_last_pages(const InPlacePlan& plan, const PresentState& present,
                                        Downloads& downloads) {
   for (const Change& change : plan.changes) {
@@ -177,10 +184,10 @@ Result<void> Staging::fetch_last_pages(const InPlacePlan& plan, const PresentSta
     };
     if (!is_complete()) TRY(fetch_pages(change, downloads));
     if (!is_complete())
-      return make_error(Errc::busy,
-                        fmt::format("the backup lacks the last changes of {}; run `sluice app stop` "
-                                    "first, or add --force, which downloads all of it",
-                                    change.path));
+      return make_error(
+          Errc::busy, fmt::format("{} has changed again while the application stopped; run `sluice app stop` "
+                                  "first, or add --force, which downloads all of it",
+                                  change.path));
   }
   return {};
 }

@@ -27,7 +27,9 @@ class Staging {
   /// Checks the room, and gets the missing content. It copies a file that the mount has under another name,
   /// and downloads the rest.
   Result<void> fetch(const InPlacePlan& plan, const PresentState& present, Downloads& downloads);
-  /// After the stop and the last upload: adds the pages that have changed since fetch().
+  /// Adds the pages that have changed since fetch(). A database can then be missing() again.
+  Result<void> refresh_pages(const InPlacePlan& plan, Downloads& downloads);
+  /// After the stop and the last upload: does the same, and fails unless that completes them.
   Result<void> fetch_last_pages(const InPlacePlan& plan, const PresentState& present, Downloads& downloads);
   /// Stores the plan for NodeApi::switch_data(), and makes the content durable.
   Result<void> offer(const StoredPlan& plan) const;

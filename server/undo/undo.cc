@@ -180,7 +180,7 @@ Result<void> Undo::perform(const char* plan_file) {
   };
   Result<void> done = attempt();
   const MutexLock lock(mutex_);
-  error_ = done.has_error() ? done.error().message : "";
+  error_ = done.has_error() && is_unfinished_ ? done.error().message : "";
   return done;
 }
 
@@ -191,13 +191,18 @@ Result<void> Undo::finish_abandoned() {
   }
   TRY(hooks_.end_stop());
   TRY(clear_mark(kHarmlessStop));
-  std::error_code ignored;
-  if (has_mark(kAcceptedPlan)) std::filesystem::remove_all(store_.data_dir() + kStagingDirectory, ignored);
+  if (has_mark(kAcceptedPlan)) remove_staged();
   return {};
+}
+
+void Undo::remove_staged() const {
+  std::error_code ignored;
+  std::filesystem::remove_all(store_.data_dir() + kStagingDirectory, ignored);
 }
 
 void Undo::look() {
   const MutexLock working(work_mutex_);
+  if (is_outdated(kUnfinishedUndo)) remove_staged();
   for (const char* mark : {kUnfinishedUndo, kHarmlessStop})
     if (is_outdated(mark)) ignore_error(clear_mark(mark), "the next look tries again");
   is_unfinished_ = has_mark(kUnfinishedUndo);

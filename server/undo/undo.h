@@ -43,6 +43,7 @@ class Undo {
   void look() EXCLUDES(work_mutex_, mutex_);
   Result<void> finish_abandoned() REQUIRES(work_mutex_);
   Result<void> perform(const char* plan_file) REQUIRES(work_mutex_) EXCLUDES(mutex_);
+  void remove_staged() const;
   Result<void> set_mark(const char* mark);
   Result<void> clear_mark(const char* mark);
   bool has_mark(const char* mark) const;

@@ -82,7 +82,11 @@ class Owner(BackupCase):
         shutil.copytree(old.data, copy.data, dirs_exist_ok=True)
         old.start()
         self.sync(old)
-        for _ in range(2):  # at its second start, it no longer looks like a copy
+        copy.extra[1] = self.url("unreachable/below/a/file").replace(self.directory, old.log_path)
+        copy.start()  # from now on, it no longer looks like a copy
+        copy.kill()
+        copy.extra[1] = self.url()
+        for _ in range(2):
             copy.start()
             self.assert_refuses_writes(copy, "is running")
             copy.stop(status=1)

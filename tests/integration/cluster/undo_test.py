@@ -250,6 +250,20 @@ class Undo(ApplicationCase):
             self.assertEqual(self.state(node), before)
             self.sluice("app", "start")
 
+    def test_undo_that_the_node_cannot_finish_can_be_replaced(self):
+        node = self.server()
+        before, moment = self.install(node), now()
+        self.upgrade(node)
+        with interrupted_undo(self, node, moment):
+            node.kill()
+        for staged in pathlib.Path(node.data, "tmp/restore").glob("database-*"):
+            staged.unlink()
+        node.start()
+        node.await_refusal("cannot finish an undo")
+        self.assertIn("not finished an undo", self.sluice("restore", "--in-place", "--timestamp", moment, "uploads", code=1)[1])
+        self.sluice("undo", moment)
+        self.assertEqual((self.state(node), len(self.lines("starts"))), (before, 2))
+
     def test_large_database_returns_by_its_changed_pages(self):
         node = self.server()
         for journal_mode in "wal", "delete":

@@ -161,6 +161,7 @@ class ModelNode final : public NodeApi, public Downloads, private SwitchTarget {
   Result<NodeContents> contents() override { return contents(false); }
   Result<void> begin_changes() override {
     if (fs::exists(data_ + kOfferedPlan)) fs::rename(data_ + kOfferedPlan, data_ + kAcceptedPlan);
+    put(data_ + kUnfinishedUndo, "1");
     return {};
   }
   Result<Pos> import(const Change& change, const std::string& file, bool) override {
