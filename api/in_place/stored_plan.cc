@@ -18,11 +18,13 @@ std::string text_of(const boost::json::value& encoded) {
 
 Result<void> find_unlisted_paths(PresentState& present, const WantedState& wanted,
                                  const std::string& mountpoint) {
+  TRY_ASSIGN(const auto mount, file_system_beneath(mountpoint));
   for (const auto& [path, entry] : present.entries) {
     const auto then = wanted.entries.find(path);
     const bool stays = then != wanted.entries.end() && then->second.type == entry.type;
     if (entry.type != storage::EntryType::directory || stays) continue;
-    TRY_ASSIGN(const auto children, empty_if_missing(real_file_system().list(mountpoint + "/" + path)));
+    TRY_ASSIGN(const auto children,
+               empty_if_missing(mount->list(path.empty() ? mountpoint : mountpoint + "/" + path)));
     for (const DirEntry& child : children) {
       const std::string name = path.empty() ? child.name : path + "/" + child.name;
       if (!present.entries.contains(name) && !present.databases.contains(storage::side_file_base(name)))

@@ -34,12 +34,16 @@ class Switch {
       if (!is_undo()) break;
       TRY_ASSIGN(changes, find_changes());
     }
-    return real_file_system().sync_everything(data_dir_);
+    TRY_ASSIGN(const auto disk, file_system_beneath(data_dir_));
+    return disk->sync_everything(data_dir_);
   }
 
  private:
   bool is_undo() const { return plan_.wanted.extent == WantedState::Extent::everything; }
-  static bool exists(const std::string& path) { return ::access(path.c_str(), F_OK) == 0; }
+  static bool exists(const std::string& path) {
+    struct stat st{};
+    return confined::stat(confined::absolute(path), st) == 0;
+  }
   static Error changed_meanwhile(const Change& change) {
     return make_error(Errc::busy, "another program has changed " + change.path + " meanwhile");
   }

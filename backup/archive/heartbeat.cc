@@ -22,10 +22,10 @@ std::string crc_line(std::string_view text) {
 Result<Bytes> read_heartbeat_object(ObjectStore& store) {
   constexpr std::size_t kUsualBytes = 256u << 10;
   Bytes bytes(kUsualBytes);
-  TRY_ASSIGN(std::size_t size, store.read_some(kHeartbeatKey, 0, bytes));
+  TRY_ASSIGN(std::size_t size, store.read_some(heartbeat_key(), 0, bytes));
   if (size == bytes.size()) {
     bytes.resize(ObjectStore::kMaxReadBytes);
-    TRY_ASSIGN(size, store.read_some(kHeartbeatKey, 0, bytes));
+    TRY_ASSIGN(size, store.read_some(heartbeat_key(), 0, bytes));
   }
   bytes.resize(size);
   return bytes;
@@ -65,7 +65,7 @@ Result<void> write_heartbeat(ObjectStore& store, const Heartbeat& heartbeat) {
   if (const auto& [watermark, epoch_id] = heartbeat.barrier; watermark.epoch != 0)
     text += fmt::format("barrier {} {} {}\n", watermark.epoch, epoch_id, watermark.time_us);
   text += crc_line(text);
-  return store.put(kHeartbeatKey, as_bytes(text), heartbeat.time_ms, IfExists::replace);
+  return store.put(heartbeat_key(), as_bytes(text), heartbeat.time_ms, IfExists::replace);
 }
 
 Result<std::optional<Heartbeat>> read_heartbeat(ObjectStore& store) {

@@ -12,7 +12,9 @@
 
 namespace sluice::backup {
 
-inline const std::string kHeartbeatKey = kInternalDirectory + "heartbeat";
+inline std::string heartbeat_key() {
+  return kInternalDirectory + "heartbeat";
+}
 
 struct Heartbeat {
   std::int64_t time_ms = 0;           ///< by the primary's clock

@@ -11,18 +11,21 @@
 namespace sluice::backup {
 namespace {
 
-const std::string kClaimDirectory = kInternalDirectory + "owner/";
 constexpr std::size_t kClaimCrcDigits = 16;
 
+std::string claim_directory() {
+  return kInternalDirectory + "owner/";
+}
+
 std::string claim_key(std::uint64_t number) {
-  return kClaimDirectory + to_hex(number);
+  return claim_directory() + to_hex(number);
 }
 
 Result<std::set<std::uint64_t>> list_claims(ObjectStore& store) {
-  TRY_ASSIGN(const auto objects, store.list(kClaimDirectory, ""));
+  TRY_ASSIGN(const auto objects, store.list(claim_directory(), ""));
   std::set<std::uint64_t> numbers;
   for (const ObjectInfo& object : objects)
-    if (const auto number = parse_hex(object.key.substr(kClaimDirectory.size()))) numbers.insert(*number);
+    if (const auto number = parse_hex(object.key.substr(claim_directory().size()))) numbers.insert(*number);
   return numbers;
 }
 
@@ -110,7 +113,7 @@ Result<std::int64_t> read_silence_ms(ObjectStore& store) {
   std::int64_t last_ms = 0;
   for (const ObjectInfo& object : objects) {
     if (object.key == probe) now_ms = object.stored_ms;
-    if (object.key == kHeartbeatKey || object.key.starts_with(kClaimDirectory))
+    if (object.key == heartbeat_key() || object.key.starts_with(claim_directory()))
       last_ms = std::max(last_ms, object.stored_ms);
   }
   constexpr std::int64_t kPrecisionMs = 1000;

@@ -108,7 +108,9 @@ Result<std::optional<Pos>> ChangedPages::fetch(const std::string& live) {
     // A request for each of many pages is slower than one download.
     constexpr std::uint32_t kShareOfPages = 8;
     if (!pages || fetched_.size() + pages->size() > point_.pages / kShareOfPages) return std::nullopt;
-    if (!reader_) reader_.emplace(archive_, backup::RestorePlan{point_, catalog.plan(point_.txid)});
+    if (!reader_)
+      reader_ = std::make_unique<backup::PageReader>(archive_,
+                                                     backup::RestorePlan{point_, catalog.plan(point_.txid)});
     if (fetched_.empty() && catalog.plan(point_.txid).empty()) return std::nullopt;
     TRY_ASSIGN(const bool has_same_format, has_format_of(live));
     if (!has_same_format) return std::nullopt;

@@ -23,7 +23,7 @@ class ChangedPages {
   const backup::Archive archive_;
   const backup::DatabasePoint point_;
   const std::string output_;
-  std::optional<backup::PageReader> reader_;
+  std::unique_ptr<backup::PageReader> reader_;
   Txid covered_;  ///< the output has the pages that have changed up to here
   std::set<Pgno> fetched_;
 };

@@ -6,8 +6,6 @@
 
 #include <sys/file.h>
 
-#include <filesystem>
-
 #include "base/confined.h"
 #include "base/log.h"
 #include "base/test_hooks.h"
@@ -196,8 +194,9 @@ Result<void> Undo::finish_abandoned() {
 }
 
 void Undo::remove_staged() const {
-  std::error_code ignored;
-  std::filesystem::remove_all(store_.data_dir() + kStagingDirectory, ignored);
+  const std::string directory = store_.data_dir() + kStagingDirectory;
+  for (const DirEntry& file : value_or(store_.fs().list(directory), {}, "the command has removed it"))
+    ignore_error(store_.fs().unlink(directory + "/" + file.name), "the next restore removes it");
 }
 
 void Undo::look() {
