@@ -339,6 +339,8 @@ Result<bool> run_on_primary(const BackupArguments& a, const std::string& action,
   TRY_ASSIGN(const ApiClient own, host::make_client(a));
   TRY_ASSIGN(const auto status, action == "take-over" ? host::get_status(own) : boost::json::object());
   TRY_ASSIGN(const ApiClient client, status.contains("overlap") ? own : host::primary_client(a));
+  if (status.contains("overlap"))
+    print_line("checking that no other owner is running; that can take 75 seconds");
   TRY_ASSIGN(const auto outcomes, host::post_backup_action(client, action, a.source));
   // A node with a mistyped URL starts empty, and its empty backup must not pass for the intended one.
   if (outcomes.empty() && action == "verify")

@@ -583,11 +583,12 @@ void NodeImpl::give_up_backup() {
 
 // The guard stays suspended until the caller has replaced the state that the node was refused for.
 Result<std::shared_ptr<void>> NodeImpl::begin_take_over(const std::function<bool()>& cancelled) {
+  if (!elector_ && !config_.is_replica() && backup_->is_configured())
+    TRY(backup_->take_over([&](const std::string&) { return !stopping_ && !cancelled(); }));
   const std::shared_ptr<void> suspension = owner_guard_->suspend();
   const std::string reason = owner_guard_->reason();
   if (reason.empty()) return suspension;
   if (elector_) return make_error(Errc::position, reason);
-  TRY(backup_->take_over([&](const std::string&) { return !stopping_ && !cancelled(); }));
   TRY(roles_->lead(newest_epoch(*store_).next(), storage::Incomplete::refuse,
                    storage::EpochStart::static_lease));
   ignore_error(owner_guard_->set_cause(""), "the next start asks the store");
@@ -613,11 +614,9 @@ bool NodeImpl::needs_recovery() const {
 
 // I25. Without an answer, the node goes by what it has learned before.
 Result<void> NodeImpl::check_ownership(const std::function<bool()>& keep_waiting) {
-  using enum backup::Ownership::Standing;
   if (config_.lease.elects() || config_.is_replica() || !backup_->is_configured() || needs_recovery())
     return owner_guard_->set_cause("");
   const Result<void> checked = backup_->check_ownership(
-      is_copy_ || !owner_guard_->reason().empty() ? doubted : starting,
       [&](const std::string& activity) { return report_wait(activity, keep_waiting); });
   if (checked.has_value() || backup::is_owned_elsewhere(checked.error())) {
     ignore_error(owner_guard_->set_cause(checked.has_value() ? "" : checked.error().message),
@@ -1014,7 +1013,6 @@ Undo::Hooks NodeImpl::undo_hooks() {
 Result<bool> NodeImpl::start_application_manually(StopPurpose ended) {
   TRY(check_controls_application());
   if (const std::string problem = undo_->problem(); !problem.empty()) return make_error(Errc::busy, problem);
-  TRY(undo_->forget_stop());
   return end_stop(ended);
 }
 

@@ -8,8 +8,10 @@ namespace sluice {
 // These paths are below the data directory.
 /// A command holds a lock on it for as long as it restores.
 inline constexpr const char* kRestoreLock = "/tmp";
-/// Has the new content, and the next two files.
+/// Has the new content, and the next three files.
 inline constexpr const char* kStagingDirectory = "/tmp/restore";
+/// Tells the node that the coming stop of the application is for a command that holds the lock.
+inline constexpr const char* kStopAnnouncement = "/tmp/restore/stopping";
 /// The node renames it to the next one before its first change. Whoever removes it knows that none was made.
 inline constexpr const char* kOfferedPlan = "/tmp/restore/offered-plan";
 inline constexpr const char* kAcceptedPlan = "/tmp/restore/plan";

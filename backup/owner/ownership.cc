@@ -15,12 +15,8 @@ bool Ownership::is_own(const Claim& claim) const {
            std::ranges::contains(lineage_->epochs, claim.node, &storage::LineageEpoch::primary);
   if (claim.cluster != lineage_->cluster) return false;
   if (self_.is_elected && claim.claimant.is_elected) return true;  // their lease decides
-  const auto is_later_copy = [&claim](const storage::LineageEpoch& epoch) {
-    return epoch.number > claim.epoch && epoch.start == storage::EpochStart::static_lease_on_copy;
-  };
-  const bool is_doubted =
-      standing_ == Standing::doubted || std::ranges::any_of(lineage_->epochs, is_later_copy);
-  return lineage_->find({claim.epoch, claim.epoch_id}) != nullptr && (is_same_node || !is_doubted);
+  // A promoted replica and a copy of the data directory know the same epochs as a primary that still runs.
+  return is_same_node && lineage_->find({claim.epoch, claim.epoch_id}) != nullptr;
 }
 
 Claim Ownership::own_claim(std::uint64_t number) const {
@@ -40,7 +36,9 @@ Result<void> Ownership::check(const Claim& claim, Intent intent) {
     return make_error(Errc::stale_epoch,
                       fmt::format("the primary of epoch {} writes {} now", claim.epoch, store_.url()));
   if (is_own(claim)) return {};
-  if (intent == Intent::continue_backup) {
+  const bool is_predecessor =
+      claim.cluster == lineage_->cluster && lineage_->find({claim.epoch, claim.epoch_id}) != nullptr;
+  if (intent == Intent::continue_backup && !is_predecessor) {
     TRY_ASSIGN(const std::optional<History> history, if_intact(read_history(store_)));
     if (history && !history->points.empty() && history->cluster != lineage_->cluster)
       return make_error(
@@ -48,7 +46,13 @@ Result<void> Ownership::check(const Claim& claim, Intent intent) {
           fmt::format("the server {} owns the backup {}, which has other data, as of {}", claim.claimant.host,
                       store_.url(), format_utc(history->points.back().time_ms)));
   }
-  return watch_.check_ended(claim);
+  Result<void> ended = watch_.check_ended(claim);
+  // A node that was promoted without the store only delays its uploads, until that primary shows a sign of
+  // life.
+  if (is_predecessor && standing_ == Standing::leading && ended.has_error() &&
+      ended.error().code == Errc::busy)
+    return make_error(Errc::unavailable, ended.error().message);
+  return ended;
 }
 
 Result<void> Ownership::check() {

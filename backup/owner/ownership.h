@@ -16,9 +16,8 @@ inline bool is_owned_elsewhere(const Error& error) {
 class Ownership {
  public:
   enum class Standing {
-    leading,   ///< the node's last epoch is its running term
-    starting,  ///< it follows the epochs that it knows, also those of other nodes
-    doubted,   ///< it is a copy, or has lost the backup before, so only its own claims count
+    starting,
+    leading,  ///< the node's last epoch is its running term
   };
 
   /// The references outlive it.

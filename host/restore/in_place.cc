@@ -185,6 +185,7 @@ class InPlaceRestore {
   /// Returns false if the application has changed something whose former content is not staged.
   Result<bool> stop_writers() {
     if (options_.keeps_running) return staging_->missing(plan_).empty();
+    TRY(staging_->announce_stop());
     TRY(node_.begin_restore());
     if (is_undo()) TRY(node_.set_only_writer(true));
     TRY(observe());

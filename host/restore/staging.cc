@@ -78,6 +78,11 @@ Result<void> Staging::give_to_node(const std::string& path) const {
   return err == 0 ? Result<void>() : errno_error("chown " + path, err);
 }
 
+Result<void> Staging::announce_stop() const {
+  return node_.is_accessible ? stage(node_.data_dir + kStopAnnouncement, [](int) { return Result<void>(); })
+                             : Result<void>();
+}
+
 Result<void> Staging::offer(const StoredPlan& plan) const {
   const std::string path = node_.data_dir + kOfferedPlan;
   const std::string encoded = encode_plan(plan);

@@ -31,6 +31,8 @@ class Staging {
   Result<void> refresh_pages(const InPlacePlan& plan, Downloads& downloads);
   /// After the stop and the last upload: does the same, and fails unless that completes them.
   Result<void> fetch_last_pages(const InPlacePlan& plan, const PresentState& present, Downloads& downloads);
+  /// Call before NodeApi::begin_restore(). The node then ends that stop if this process cannot.
+  Result<void> announce_stop() const;
   /// Stores the plan for NodeApi::switch_data(), and makes the content durable.
   Result<void> offer(const StoredPlan& plan) const;
   /// Returns true if the node has not accepted that plan, and now cannot.

@@ -137,12 +137,13 @@ Result<backup::DatabasePoint> NodeBackup::replay_past(const std::string& name, s
 }
 
 // The requests run on another thread, which a hung network file system can block for good.
-Result<void> NodeBackup::check_ownership(backup::Ownership::Standing standing, KeepWaiting keep_waiting) {
+Result<void> NodeBackup::check_ownership(KeepWaiting keep_waiting) {
   constexpr auto kSlice = std::chrono::milliseconds(500);
   TRY_ASSIGN(const std::shared_ptr<backup::ObjectStore> remote, open_store(config_.locations.front()));
   const auto answered_at = std::make_shared<std::atomic<MonotonicTime>>();
   remote->on_answer([answered_at] { *answered_at = monotonic_now(); });
-  const auto ownership = std::make_shared<backup::Ownership>(*remote, store_, claimant_, standing);
+  const auto ownership =
+      std::make_shared<backup::Ownership>(*remote, store_, claimant_, backup::Ownership::Standing::starting);
   std::string activity = "comparing this node's data with " + remote->url();
   const auto attempt = [&]() -> Result<void> {
     const auto check = std::make_shared<std::packaged_task<Result<void>()>>([this, remote, ownership] {
@@ -170,7 +171,7 @@ Result<void> NodeBackup::check_ownership(backup::Ownership::Standing standing, K
 Result<void> NodeBackup::take_over(KeepWaiting keep_waiting) {
   TRY_ASSIGN(const auto remote, open_store(config_.locations.front()));
   TRY(remote->prepare_for_writing());
-  backup::Ownership ownership(*remote, store_, claimant_, backup::Ownership::Standing::doubted);
+  backup::Ownership ownership(*remote, store_, claimant_, backup::Ownership::Standing::starting);
   return backup::await_decision([&ownership] { return ownership.take_over(); }, keep_waiting);
 }
 

@@ -62,8 +62,8 @@ class NodeBackup {
   /// backup::is_owned_elsewhere() holds if it must not continue the first store. Any other error means that
   /// the store cannot tell. It waits for a store that is slow, and until another owner is known to run or
   /// not.
-  Result<void> check_ownership(backup::Ownership::Standing standing, KeepWaiting keep_waiting);
-  /// Claims the first store, for a node that does not lead. Waits like check_ownership().
+  Result<void> check_ownership(KeepWaiting keep_waiting);
+  /// Claims the first store, whatever it has. Waits like check_ownership().
   Result<void> take_over(KeepWaiting keep_waiting);
 
   /// Restores all databases if can_recover(). Returns Errc::deadline, with the current activity

@@ -13,6 +13,7 @@
 #include "server/api/import.h"
 #include "server/backup/application_record.h"
 #include "server/undo/page_patch.h"
+#include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::server {
@@ -120,14 +121,10 @@ UniqueFd Undo::lock_out_commands() const {
 // A command on another machine holds no lock, so its end cannot be seen.
 Result<void> Undo::note_stop() {
   const MutexLock working(work_mutex_);
-  if (lock_out_commands() || hooks_.leading_role() == nullptr || is_unfinished_) return {};
+  const bool is_announced = store_.fs().unlink(store_.data_dir() + kStopAnnouncement).has_value();
+  if (!is_announced || is_unfinished_) return {};
   start();
   return set_mark(kHarmlessStop);
-}
-
-Result<void> Undo::forget_stop() {
-  const MutexLock working(work_mutex_);
-  return clear_mark(kHarmlessStop);
 }
 
 std::string Undo::problem() const {
@@ -188,6 +185,7 @@ Result<void> Undo::finish_abandoned() {
     TRY(perform(kAcceptedPlan));
   }
   TRY(hooks_.end_stop());
+  TRY(store_.manifest_file().sync());  // it has the stop
   TRY(clear_mark(kHarmlessStop));
   if (has_mark(kAcceptedPlan)) remove_staged();
   return {};

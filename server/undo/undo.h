@@ -29,8 +29,6 @@ class Undo {
   /// Performs the plan that the command has offered. If an undo fails after its first change, the node keeps
   /// trying. Blocks.
   Result<void> perform_offered() EXCLUDES(work_mutex_, mutex_);
-  /// Call before the application is started by a command.
-  Result<void> forget_stop() EXCLUDES(work_mutex_);
 
   /// True while the mount may have a part of an undo, and must keep clients out.
   const std::atomic<bool>& is_unfinished() const { return is_unfinished_; }

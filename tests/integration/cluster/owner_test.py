@@ -94,6 +94,22 @@ class Owner(BackupCase):
         self.sync(old)
         self.assertEqual(self.restored(), content)
 
+    def test_replica_that_is_promoted_by_hand_needs_the_end_of_its_primary(self):
+        old, content = self.production()
+        replica = self.node("replica", old, old.extra)
+        replica.wait_ready()
+        replica.stop()
+        replica.primary_url = None
+        replica.start()
+        self.assert_refuses_writes(replica, "is running")
+        replica.stop(status=1)
+        old.kill()
+        replica.start()
+        self.assertEqual(dump(replica.path("app.db")), content)
+        content = add_rows(replica.path("app.db"))
+        self.sync(replica)
+        self.assertEqual(self.restored(), content)
+
     def test_server_on_an_older_disk_confirms_nothing_until_it_is_told_to(self):
         for change in lambda node: add_rows(node.path("app.db")), lambda node: pathlib.Path(node.path("file")).write_bytes(b"newer"):
             node = self.backed_up(f"node{next(self.outputs)}")
