@@ -15,8 +15,8 @@ project(small CXX)
 set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
 add_library(small ${CMAKE_SOURCE_DIR}/base/old.cc ${CMAKE_SOURCE_DIR}/tests/old_test.cc)
 set_target_properties(small PROPERTIES UNITY_BUILD ON)
-add_custom_command(OUTPUT generated/proto/stream.pb.h generated/proto/history.pb.h COMMAND true)
-add_custom_target(headers DEPENDS generated/proto/stream.pb.h generated/proto/history.pb.h)
+add_custom_command(OUTPUT generated/proto/stream.pb.h generated/proto/history.pb.h generated/proto/claim.pb.h COMMAND true)
+add_custom_target(headers DEPENDS generated/proto/stream.pb.h generated/proto/history.pb.h generated/proto/claim.pb.h)
 """
 
 

@@ -241,7 +241,10 @@ class Node:
         def serving():
             if self.process.poll() is not None:
                 raise TestFailure(f"{self.name} ended with {self.process.returncode} at its start:\n{self.log_tail()}")
-            return is_mounted(self.mount) and self.get("/v1/health")[0] == 200
+            if not is_mounted(self.mount) or self.get("/v1/health")[0] != 200:
+                return False
+            # A node that has waited for its backup answers before it has a role.
+            return "--backup" not in self.extra or b'"recovery":' not in self.get("/v1/status")[1]
 
         wait_until(serving, seconds, lambda: f"{self.name} serves\n{self.log_tail()}")
 
