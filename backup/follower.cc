@@ -1,6 +1,7 @@
 #include "backup/follower.h"
 
 #include <algorithm>
+#include <sstream>
 
 #include "backup/archive/unknown_objects.h"
 #include "backup/restore/replay.h"
@@ -15,9 +16,7 @@ namespace {
 
 using std::chrono::milliseconds;
 
-constexpr auto kShortestDefaultPause = std::chrono::seconds(1);
-/// The default interval keeps an idle follower at ten requests a second, because stores charge for each.
-constexpr auto kPausePerDatabase = milliseconds(100);
+constexpr auto kDefaultInterval = std::chrono::seconds(1);
 /// A follower is not ready once its last successful poll is two intervals and this much old.
 constexpr auto kPollPatience = std::chrono::seconds(15);
 constexpr auto kHeartbeatPatience = std::chrono::seconds(5);
@@ -30,12 +29,29 @@ bool is_temporary(const Error& error) {
   return is_outage(error) || error.code == Errc::busy || error.code == Errc::position;
 }
 
-bool is_same_object(const Object& a, const Object& b) {
-  return a.level == b.level && a.max == b.max && a.size == b.size && a.stored_ms == b.stored_ms;
-}
+/// The latest restore point that a follower has begun to install.
+struct FollowedPoint {
+  std::uint64_t cluster = 0;
+  std::uint64_t number = 0;
+  std::int64_t time_ms = 0;
+  bool operator==(const FollowedPoint&) const = default;
+};
 
-Error lost_objects(const std::string& url) {
-  return make_error(Errc::corrupt, url + " has lost objects, so this node keeps its copy");
+/// A store that has lost its last objects offers an earlier point, which must not take data away from this
+/// node. The record is on the disk, so that this holds after a restart too.
+Result<void> advance_to(const storage::Store& local, const FollowedPoint& next, const std::string& url) {
+  constexpr std::uint64_t kMaxRecordBytes = 100;
+  const std::string path = local.data_dir() + "/followed-point";
+  TRY_ASSIGN(const Bytes record, empty_if_missing(read_file(local.fs(), path, kMaxRecordBytes)));
+  FollowedPoint last;
+  std::istringstream(std::string(as_text(record))) >> last.cluster >> last.number >> last.time_ms;
+  if (next == last) return {};
+  // A new list begins with a low number, and a clock can be set back.
+  if (next.cluster == last.cluster && next.number < last.number && next.time_ms < last.time_ms)
+    return make_error(Errc::corrupt, fmt::format("{} has lost its restore point of {}, so this node keeps its copy",
+                                                 url, format_utc(last.time_ms)));
+  return write_file_atomically(local.fs(), path,
+                               as_bytes(fmt::format("{} {} {}\n", next.cluster, next.number, next.time_ms)));
 }
 
 /// Passes a replay to a replica as a snapshot, which verifies the checksum of the whole database.
@@ -94,7 +110,8 @@ Result<void> Follower::check_may_follow(const storage::Store& local) {
 
 Follower::Follower(storage::Store& local, storage::Replica& replica, std::unique_ptr<ObjectStore> remote,
                    Options options)
-    : local_(local), replica_(replica), remote_(std::move(remote)), options_(std::move(options)) {
+    : local_(local), replica_(replica), remote_(std::move(remote)), options_(std::move(options)),
+      interval_(options_.interval != Duration::zero() ? options_.interval : kDefaultInterval) {
   scheduler_.schedule("", monotonic_now());
 }
 
@@ -138,7 +155,7 @@ FollowerStatus Follower::status() const {
     return status;
   }
   std::int64_t lag_ms = age_ms(*polled_) + (heartbeat_ ? heartbeat_->lag_ms : 0);
-  if (now - *polled_ <= 2 * pause_ + kPollPatience) {
+  if (now - *polled_ <= 2 * interval_ + kPollPatience) {
     status.stale.clear();
   } else if (error_.empty()) {
     status.stale = fmt::format("the last poll that has finished began {} s ago", age_ms(*polled_) / 1000);
@@ -148,11 +165,6 @@ FollowerStatus Follower::status() const {
     status.problems.push_back((name.empty() ? "a file" : name) +
                               " is not up to date: " + failure.error.message);
   }
-  if (heartbeat_ && !heartbeat_->excluded.patterns.empty())
-    for (const auto& database : local_.list())
-      if (!database->deleted() && heartbeat_->excluded.matches(database->name()))
-        status.problems.push_back(database->name() +
-                                  " is not up to date: the primary's --backup-exclude matches it");
   if (is_overdue_) {
     lag_ms = std::max(lag_ms, age_ms(heartbeat_at_));
     status.problems.push_back("no primary has written the backup since " + format_utc(heartbeat_->time_ms));
@@ -174,54 +186,20 @@ void Follower::run() {
   if (done.has_value() && (!polled_ || !error_.empty())) LOG_INFO("caught up with {}", remote_->url());
   error_ = done.has_error() ? done.error().message : "";
   if (done.has_value()) std::tie(polled_, reached_) = std::tuple(began, barrier_);
-  pause_ = options_.interval != Duration::zero()
-               ? options_.interval
-               : std::max<Duration>(kShortestDefaultPause, kPausePerDatabase * (std::ssize(installed_) + 4));
-  scheduler_.schedule(
-      "", began + (done.has_value() ? pause_ : std::max<Duration>(pause_, kShortestDefaultPause)));
+  scheduler_.schedule("", began + (done.has_value() ? interval_ : std::max<Duration>(interval_, kDefaultInterval)));
 }
 
 Result<void> Follower::poll() {
-  // The heartbeat comes first, because it vouches only for the objects that precede it.
-  TRY_ASSIGN(const std::optional<Heartbeat> heartbeat, read_heartbeat(*remote_));
-  inventory_ = heartbeat ? std::optional(heartbeat->inventory) : std::nullopt;
-  barrier_ = heartbeat ? heartbeat->barrier : BarrierToken();
-  {
-    MutexLock lock(mutex_);
-    const MonotonicTime now = monotonic_now();
-    // Only the age of the first heartbeat depends on the primary's clock.
-    if (heartbeat && !heartbeat_)
-      heartbeat_at_ =
-          now - milliseconds(std::max<std::int64_t>(local_.clock().wall_ms() - heartbeat->time_ms, 0));
-    if (heartbeat && heartbeat_ && heartbeat->time_ms != heartbeat_->time_ms) heartbeat_at_ = now;
-    if (heartbeat) heartbeat_ = heartbeat;
-    const bool is_overdue =
-        heartbeat_ && now - heartbeat_at_ > 2 * milliseconds(heartbeat_->interval_ms) + kHeartbeatPatience;
-    if (!std::exchange(is_overdue_, is_overdue) && is_overdue)
-      LOG_WARN("no primary has written {} since {}", remote_->url(), format_utc(heartbeat_->time_ms));
-    for (const std::string& name : damaged_) installed_.erase(name);
-    if (damaged_.erase("") != 0) installed_tree_.reset();
-  }
-
-  TRY_ASSIGN(Changes changes, find_changes());
-  const auto is_removal = [](const auto& change) { return !change.second.head.has_content(); };
-  // I17: the target of a rename is uploaded before the deletion of its source, but may have been read
-  // earlier.
-  if (std::ranges::any_of(changes, is_removal)) {
-    TRY_ASSIGN(Changes later, find_changes());
-    std::erase_if(later, is_removal);
-    later.merge(changes);
-    changes = std::move(later);
-  }
-
-  // I18: the tree is read after the restore points, so that it has the files of their commits.
-  TRY(read_latest_tree());
-  TRY(update_tree(changes));
-  const bool has_successors = std::ranges::any_of(
+  TRY(read_heartbeat());  // first, because it vouches only for the objects that precede it
+  TRY_ASSIGN(const History history, read_history(*remote_, nullptr, &history_));
+  TRY(choose_point(history));
+  TRY_ASSIGN(Changes changes, find_changes(history.heads));
+  TRY(update_tree(changes));  // I18: the files come before the commits that refer to them
+  const bool has_hidden_databases = std::ranges::any_of(
       changes, [&](const auto& change) { return listed_at(change.first, changes) != storage::ListedAt(); });
   // I17: the target of a rename comes before the deletion of its source, unless that is in its way.
   for (const bool with_content : {true, false, true}) TRY(install_all(changes, with_content));
-  if (has_successors) {
+  if (has_hidden_databases) {
     installed_tree_.reset();
     TRY(update_tree(changes));
   }
@@ -231,141 +209,142 @@ Result<void> Follower::poll() {
   return {};
 }
 
-// A wrong URL, an emptied bucket or the loss of the last points must not take this node's files away.
-Result<void> Follower::read_latest_tree() {
-  TRY(read_tree(*remote_, kLatestTree, tree_, inventory_.value_or(Inventory())));
-  if (tree_.damage) return *tree_.damage;
-  if (tree_.points == 0 && installed_tree_ != tree_.last_read) {
-    TRY_ASSIGN(const auto archives, find_archives(*remote_));
-    if (archives.empty()) {
-      TRY(refuse_unknown_objects(*remote_, {}, [](const std::string&) { return false; }));
-      return make_error(Errc::not_found, "there is no backup at this URL; correct it, or start the primary");
-    }
-    if (!inventory_ && local_.manifest().file_count() != 0)
-      return lost_objects(remote_->url() + "/" + kTreeDirectory);
-  }
-  // The inventory can be a minute old.
-  if (newest_tree_) {
-    const auto& [identity, origin] = *newest_tree_;
-    const TreeOrigin& now = tree_.origin;
-    if (now.cluster == origin.cluster && tree_.identity() < identity &&
-        std::pair(now.epoch, now.sequence) < std::pair(origin.epoch, origin.sequence))
-      return lost_objects(remote_->url() + "/" + kTreeDirectory);
-  }
-  newest_tree_.emplace(tree_.identity(), tree_.origin);
+Result<void> Follower::read_heartbeat() {
+  TRY_ASSIGN(const std::optional<Heartbeat> heartbeat, backup::read_heartbeat(*remote_));
+  barrier_ = heartbeat ? heartbeat->barrier : BarrierToken();
+  MutexLock lock(mutex_);
+  const MonotonicTime now = monotonic_now();
+  // Only the age of the first heartbeat depends on the primary's clock.
+  if (heartbeat && !heartbeat_)
+    heartbeat_at_ = now - milliseconds(std::max<std::int64_t>(local_.clock().wall_ms() - heartbeat->time_ms, 0));
+  if (heartbeat && heartbeat_ && heartbeat->time_ms != heartbeat_->time_ms) heartbeat_at_ = now;
+  if (heartbeat) heartbeat_ = heartbeat;
+  const bool is_overdue =
+      heartbeat_ && now - heartbeat_at_ > 2 * milliseconds(heartbeat_->interval_ms) + kHeartbeatPatience;
+  if (!std::exchange(is_overdue_, is_overdue) && is_overdue)
+    LOG_WARN("no primary has written {} since {}", remote_->url(), format_utc(heartbeat_->time_ms));
   return {};
 }
 
-Result<Follower::Changes> Follower::find_changes() {
-  TRY_ASSIGN(const std::set<std::string> found, find_names());
-  const std::vector<std::string> names(found.begin(), found.end());
-  std::vector<std::optional<Change>> found_changes(names.size());
-  TRY(for_each_request(names.size(), [&](std::size_t i) -> Result<void> {
-    if (!is_due(names[i])) return {};
-    auto change = find_change(names[i]);
-    if (change.has_value()) found_changes[i] = std::move(*change);
-    return found_changes[i] ? Result<void>()
-                            : record_outcome(names[i], change.has_value() ? Result<void>() : change.error());
-  }));
+/// Sets versions_ and tree_. A wrong URL or an emptied bucket has no point, so it changes nothing here.
+Result<void> Follower::choose_point(const History& history) {
+  const RestorePoint* const point = history.latest();
+  if (point == nullptr) {
+    TRY_ASSIGN(const auto archives, find_archives(*remote_));
+    if (!archives.empty())
+      return make_error(Errc::not_found, "the backup has no restore point yet; start the primary");
+    TRY(refuse_unknown_objects(*remote_, {}, [](const std::string&) { return false; }));
+    return make_error(Errc::not_found, "there is no backup at this URL; correct it, or start the primary");
+  }
+  if (!history.damage.empty()) return make_error(Errc::corrupt, history.damage);
+  TRY(advance_to(local_, {history.cluster, point->number, point->time_ms}, remote_->url()));
+  versions_ = history.versions_at(*point);
+
+  // Another writer may have begun another backup at this URL, with the same numbers.
+  const std::pair writer(history.cluster, history.epoch);
+  bool compares_files = std::exchange(writer_, writer) != writer;
+  if (compares_files) installed_.clear();
+  compares_files = compares_files || is_due("");
+  {
+    MutexLock lock(mutex_);
+    for (const std::string& name : damaged_) installed_.erase(name);
+    compares_files = damaged_.erase("") != 0 || compares_files;
+  }
+  if (compares_files) installed_tree_.reset();
+  const auto files = versions_.find("");
+  if (compares_files || files == versions_.end()) tree_ = {};
+  if (files != versions_.end()) TRY(read_tree_version(*remote_, files->second.id, tree_));
+  return tree_.damage ? Result<void>(*tree_.damage) : Result<void>();
+}
+
+Result<Follower::Changes> Follower::find_changes(const Heads& heads) {
+  const auto is_followed = [this](const std::string& name) {
+    return versions_.contains(name) && options_.is_wanted(name, false);
+  };
   Changes changes;
-  for (std::size_t i = 0; i < names.size(); ++i)
-    if (found_changes[i]) changes.emplace(names[i], std::move(*found_changes[i]));
+  for (const auto& database : local_.list())
+    if (!database->deleted() && !is_followed(database->name())) changes[database->name()];
+  {
+    MutexLock lock(mutex_);
+    std::erase_if(failures_, [&](const auto& failure) {
+      return !failure.first.empty() && !is_followed(failure.first) && !changes.contains(failure.first);
+    });
+  }
+  std::vector<std::pair<std::string, Txid>> behind;
+  for (const auto& [name, version] : versions_) {
+    if (name.empty() || !is_followed(name)) continue;
+    if (const auto own = installed_.find(name); own != installed_.end() && own->second == Txid(version.id)) continue;
+    installed_.erase(name);
+    if (!is_due(name)) continue;
+    if (version.has_content()) behind.emplace_back(name, version.id);
+    else TRY(record_outcome(name, make_error(Errc::not_found, "the primary has not backed it up")));
+  }
+  std::vector<std::optional<Change>> found(behind.size());
+  TRY(for_each_request(behind.size(), [&](std::size_t i) -> Result<void> {
+    auto change = find_change(behind[i].first, behind[i].second, heads);
+    if (change.has_error()) return record_outcome(behind[i].first, change.error());
+    found[i] = std::move(*change);
+    return {};
+  }));
+  for (std::size_t i = 0; i < behind.size(); ++i)
+    if (found[i]) changes.emplace(behind[i].first, std::move(*found[i]));
   return changes;
 }
 
-/// The wanted databases of the store, and those of this node.
-Result<std::set<std::string>> Follower::find_names() {
-  TRY_ASSIGN(const auto found, find_archives(*remote_, [this](const std::string& path) {
-               // A directory can take the name of a deleted database.
-               const auto entry = tree_.entries.find(path);
-               const bool is_directory =
-                   entry != tree_.entries.end() && entry->second.type == storage::EntryType::directory;
-               return (!is_directory && (installed_.contains(path) || unwanted_.contains(path))) ||
-                      !(options_.is_wanted(path, false) || options_.is_wanted(path, true));
-             }));
-  std::set<std::string> names;
-  for (const std::string& name : found) (options_.is_wanted(name, false) ? names : unwanted_).insert(name);
-  for (const auto& [name, head] : inventory_.value_or(Inventory()))
-    if (!name.empty() && options_.is_wanted(name, false)) names.insert(name);
-  for (const auto& [name, head] : installed_) names.insert(name);
-  for (const auto& database : local_.list())
-    if (!database->deleted()) names.insert(database->name());
-  MutexLock lock(mutex_);
-  std::erase_if(failures_, [&](const auto& failure) {
-    return !failure.first.empty() && !names.contains(failure.first);
-  });
-  return names;
-}
-
-// Retention always leaves the last upload, so one short listing shows whether there is a change.
-Result<std::optional<Follower::Change>> Follower::find_change(const std::string& name) const {
-  static const Inventory kNoInventory;
-  const Archive archive(*remote_, name, inventory_ ? *inventory_ : kNoInventory);
-  const auto installed = installed_.find(name);
-  const Object known =
-      installed != installed_.end() ? installed->second.object : Object{kSnapshotLevel, {}, {}};
+// The uploads after the local copy take one short listing, whereas a plan lists all objects of the database.
+Result<Follower::Change> Follower::find_change(const std::string& name, Txid txid, const Heads& heads) const {
+  const Archive archive(*remote_, name);
   Change change;
-  if (known.level == 0) {
-    TRY_ASSIGN(const Catalog uploads, archive.list_uploads_after(Txid(known.max.value() - 1)));
-    const std::vector<Object> objects = uploads.level(0);
-    if (!objects.empty() && is_same_object(objects.front(), known) &&
-        uploads.head().value() - known.max.value() == objects.size() - 1)
-      change = {{objects.back(), {}}, {objects.begin() + 1, objects.end()}};
+  if (const auto own = local_.find(name); own != nullptr && !own->deleted() && own->pos().txid < txid) {
+    const Txid from = own->pos().txid;
+    TRY_ASSIGN(const Catalog later, archive.list_uploads_after(from));
+    change.uploads = later.level(0);
+    std::erase_if(change.uploads, [txid](const Object& upload) { return upload.max > txid; });
+    if (change.uploads.size() != txid.value() - from.value()) change.uploads.clear();
   }
-  if (change.head.object.max == Txid(0)) {
-    TRY_ASSIGN(const Catalog catalog, archive.list());
-    if (catalog.empty()) return find_removal(name, archive);
-    change.head.object = catalog.points().back();
+  if (const auto head = heads.find(name); head != heads.end() && head->second.txid == txid) {
+    change.point = head->second;
+  } else if (!change.uploads.empty()) {
+    TRY_ASSIGN(change.point, archive.read_point(change.uploads.back()));
+  } else {
+    TRY_ASSIGN(const RestorePlan plan, RestorePlanner(archive, Recorded{txid}).plan());
+    change.point = plan.point;
   }
-  if (change.head.object.max < archive.recorded_head().value_or(Txid(0))) return lost_objects(archive.url());
-  if (is_same_object(change.head.object, known)) return std::optional<Change>();
-  TRY_ASSIGN(change.head.point, archive.read_point(change.head.object));
-  if (goes_back(name, change.head.point)) return lost_objects(archive.url());
-  return std::optional(change);
+  return change;
 }
 
-/// For a database without objects. Retention removes those of a deleted one, but only the inventory can show
-/// that this is the cause.
-Result<std::optional<Follower::Change>> Follower::find_removal(const std::string& name,
-                                                               const Archive& archive) const {
-  const auto own = local_.find(name);
-  const bool has_copy = own != nullptr && !own->deleted();
-  if (archive.recorded_head() == Txid(kNotUploaded) && !has_copy) return std::optional<Change>();
-  if (archive.recorded_head() || (has_copy && !inventory_)) return lost_objects(archive.url());
-  return std::optional(Change());
-}
-
-/// True if `point` is an earlier state of the database that this node has. The inventory can be a minute old.
-bool Follower::goes_back(const std::string& name, const DatabasePoint& point) const {
-  const auto own = local_.find(name);
-  if (own == nullptr || own->deleted()) return false;
-  const DatabaseState state = own->state();
-  const bool is_other_database = point.origin && point.origin->attributes.identity != state.identity;
-  const bool has_same_content = point.origin && point.origin->checksum == state.pos.checksum;
-  const bool is_older = point.txid < state.pos.txid && point.timestamp_ms < state.timestamp_ms;
-  return is_older && !is_other_database && !has_same_content;
+bool Follower::opens_directory_above(const std::string& name) const {
+  return std::ranges::any_of(storage::directories_above(name), [this](const std::string& path) {
+    const auto next = tree_.entries.find(path);
+    const storage::ManifestEntry own = local_.manifest().find(path);
+    return next != tree_.entries.end() && own.type == storage::EntryType::directory &&
+           storage::may_grant_more(next->second, own);
+  });
 }
 
 // I13: another user's database may have taken the name, or the database may have more readers now. Then its
-// entry must not describe this node's copy. The point's TXID can be lower, so the entry loses this position
-// once the point is installed.
+// entry must not describe this node's copy, which only its owner can open meanwhile. The point's TXID can be
+// lower than the copy's, so the entry loses this position once the point is installed.
 storage::ListedAt Follower::listed_at(const std::string& name, const Changes& changes) const {
   const auto own = local_.find(name);
   if (own == nullptr || own->deleted()) return {};
   const storage::ManifestEntry entry = local_.manifest().find(name);
+  bool is_hidden = entry.listed_at != storage::ListedAt() || opens_directory_above(name);
   const auto change = changes.find(name);
   if (change == changes.end()) {
     const MutexLock lock(mutex_);
-    return failures_.contains(name) ? entry.listed_at : storage::ListedAt();
+    return is_hidden && failures_.contains(name) ? storage::ListedAt{Epoch(0), Txid(INT64_MAX)} : storage::ListedAt();
   }
-  const DatabasePoint& point = change->second.head.point;
-  if (!point.origin) return {};
-  const Attributes& next = point.origin->attributes;
-  const bool is_same_database = next.identity == own->identity();
-  if (is_same_database && point.origin->checksum == own->pos().checksum) return {};
-  if (is_same_database ? !storage::may_grant_more(database_entry(next), entry) : has_rights(entry, next))
-    return entry.listed_at;
-  return {Epoch(0), std::max(point.txid, own->pos().txid.next())};
+  const std::optional<DatabasePoint>& point = change->second.point;
+  if (!point) return {};
+  if (point->origin) {
+    const Attributes& next = point->origin->attributes;
+    const bool is_same_database = next.identity == own->identity();
+    if (is_same_database && point->origin->checksum == own->pos().checksum) return {};
+    is_hidden = is_hidden ||
+                (is_same_database ? storage::may_grant_more(database_entry(next), entry) : !has_rights(entry, next));
+  }
+  return is_hidden ? storage::ListedAt{Epoch(0), std::max(point->txid, own->pos().txid.next())} : storage::ListedAt();
 }
 
 /// The manifest that this node has once `changes` are installed.
@@ -381,12 +360,13 @@ storage::ManifestEntries Follower::wanted_entries(const Changes& changes) const 
   }
   std::map<std::string, std::optional<Attributes>> databases;
   local_.manifest().for_each([&](const std::string& path, const storage::ManifestEntry& own) {
-    if (own.type == EntryType::database) databases[path] = Attributes{own.uid, own.gid, own.mode};
+    if (own.type == EntryType::database && versions_.contains(path))
+      databases[path] = Attributes{own.uid, own.gid, own.mode};
   });
   for (const auto& [name, change] : changes) {
-    const auto& origin = change.head.point.origin;
-    databases[name] = origin ? std::optional(origin->attributes) : std::nullopt;
-    if (!change.head.has_content()) databases.erase(name);
+    const auto& point = change.point;
+    databases[name] = point && point->origin ? std::optional(point->origin->attributes) : std::nullopt;
+    if (!point) databases.erase(name);
   }
   add_databases(entries, databases, local_);
   for (auto& [path, entry] : entries)
@@ -397,14 +377,12 @@ storage::ManifestEntries Follower::wanted_entries(const Changes& changes) const 
 Result<void> Follower::update_tree(const Changes& changes) {
   storage::Manifest& manifest = local_.manifest();
   const auto changes_entry = [&manifest](const auto& change) {
-    const Head& head = change.second.head;
+    const std::optional<DatabasePoint>& point = change.second.point;
     const storage::ManifestEntry own = manifest.find(change.first);
-    if (!head.has_content() || own.type != storage::EntryType::database)
-      return head.has_content() || own.type == storage::EntryType::database;
-    return head.point.origin && !has_rights(own, head.point.origin->attributes);
+    if (!point || own.type != storage::EntryType::database) return point || own.type == storage::EntryType::database;
+    return own.listed_at != storage::ListedAt() || (point->origin && !has_rights(own, point->origin->attributes));
   };
-  if (installed_tree_ == tree_.last_read && std::ranges::none_of(changes, changes_entry) && !is_due(""))
-    return {};
+  if (installed_tree_ == tree_.identity() && std::ranges::none_of(changes, changes_entry)) return {};
   installed_tree_.reset();
   const storage::ManifestEntries wanted = wanted_entries(changes);
   storage::ManifestUpdate update{
@@ -418,7 +396,7 @@ Result<void> Follower::update_tree(const Changes& changes) {
   TRY(replica_.sync_manifest());
   if (local_.files().lacks_files())
     return make_error(Errc::no_space, "this node cannot store a file; see `sluice status`");
-  installed_tree_ = tree_.last_read;
+  installed_tree_ = tree_.identity();
   return record_outcome("", damage.empty() ? Result<void>() : damage.front());
 }
 
@@ -432,40 +410,35 @@ static bool is_below_database(const storage::Store& store, std::string path) {
 Result<void> Follower::install_all(Changes& changes, bool with_content) {
   std::vector<const Changes::value_type*> due;
   for (const auto& change : changes)
-    if (change.second.head.has_content() == with_content && !is_below_database(local_, change.first))
+    if (change.second.point.has_value() == with_content && !is_below_database(local_, change.first))
       due.push_back(&change);
   std::vector<Result<void>> outcomes(due.size(), make_error(Errc::cancelled, ""));
   const Result<void> done = for_each_in_parallel(due.size(), [&](std::size_t i) {
     outcomes[i] = install(due[i]->first, due[i]->second);
-    if (outcomes[i].has_error() && outcomes[i].error().code == Errc::position)
-      ignore_error(install_compacted(due[i]->first, due[i]->second.head.point.txid),
+    if (with_content && outcomes[i].has_error() && outcomes[i].error().code == Errc::position)
+      ignore_error(install_compacted(due[i]->first, due[i]->second.point->txid),
                    "the follower tries again later");
     return record_outcome(due[i]->first, outcomes[i]);
   });
   for (std::size_t i = 0; i < due.size(); ++i) {
     const auto& [name, change] = *due[i];
-    if (outcomes[i].has_value()) installed_[name] = change.head;
-    if (outcomes[i].has_value() && change.head.object.max == Txid(0)) installed_.erase(name);
+    installed_.erase(name);
+    if (outcomes[i].has_value() && with_content) installed_[name] = change.point->txid;
     changes.erase(changes.find(name));
   }
   return done;
 }
 
 Result<void> Follower::install(const std::string& name, const Change& change) {
-  const DatabasePoint& point = change.head.point;
-  const auto own = local_.find(name);
-  if (!change.head.has_content() && (own == nullptr || own->deleted())) return {};
   TRY_ASSIGN(const auto database, replica_.database(name));
-  const Pos from = database->logged();
-  if (!change.head.has_content()) {
-    TRY(database->begin_snapshot(own->page_size(), 0));
-    return database->finish_snapshot({{std::max(point.txid, own->pos().txid.next()), kEmptyChecksum},
-                                      Epoch(0),
-                                      own->page_size(),
-                                      0,
-                                      local_.clock().wall_ms(),
-                                      own->identity()});
+  if (!change.point) {
+    const DatabaseState own = local_.find(name)->state();
+    TRY(database->begin_snapshot(own.page_size, 0));
+    return database->finish_snapshot(
+        {{own.pos.txid.next(), kEmptyChecksum}, Epoch(0), own.page_size, 0, local_.clock().wall_ms(), own.identity});
   }
+  const DatabasePoint& point = *change.point;
+  const Pos from = database->logged();
   bool has_base = point.origin && from.checksum != kEmptyChecksum;
   {
     MutexLock lock(mutex_);
@@ -489,9 +462,8 @@ Result<void> Follower::install(const std::string& name, const Change& change) {
   return {};
 }
 
-/// Compaction has removed the restore point `txid` during its download. Installs the last earlier point that
-/// will stay, so that the next attempt is short. A later point could refer to files that this node lacks
-/// (I18).
+/// Compaction has removed the version `txid` during its download. Installs the last earlier one that will
+/// stay, so that the next attempt is short. A later one could refer to files that this node lacks (I18).
 Result<void> Follower::install_compacted(const std::string& name, Txid txid) {
   const Archive archive(*remote_, name);
   TRY_ASSIGN(const Catalog catalog, archive.list());
@@ -502,7 +474,7 @@ Result<void> Follower::install_compacted(const std::string& name, Txid txid) {
   });
   if (points.empty()) return {};
   TRY_ASSIGN(const DatabasePoint point, archive.read_point(points.back()));
-  return point.is_deletion() ? Result<void>() : install(name, {{points.back(), point}});
+  return point.is_deletion() ? Result<void>() : install(name, {point});
 }
 
 /// After a failure, true once it is time to retry. Otherwise true for a database, and false for the ordinary

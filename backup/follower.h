@@ -8,6 +8,7 @@
 #include <string>
 
 #include "backup/archive/heartbeat.h"
+#include "backup/archive/history.h"
 #include "backup/archive/tree.h"
 #include "backup/restore/restore_plan.h"
 #include "backup/status.h"
@@ -16,12 +17,12 @@
 
 namespace sluice::backup {
 
-/// Keeps a replica at the latest restore points of a backup, which it only reads (decision 0033). The
-/// replica's TXIDs are those of the backup, so a failover is an ordinary change. Thread-safe.
+/// Keeps a replica at the latest restore point of a backup, which it only reads (docs/internals/backup.md).
+/// The replica's TXIDs are those of the backup, so a failover is an ordinary change. Thread-safe.
 class Follower {
  public:
   struct Options {
-    /// From the start of one poll to the next. 0 selects a second, or longer if a poll takes many requests.
+    /// From the start of one poll to the next. 0 selects a second.
     Duration interval{};
     /// Selects the databases, files and links, and with `is_directory` the directories that can lead to them.
     std::function<bool(const std::string& path, bool is_directory)> is_wanted;
@@ -46,15 +47,10 @@ class Follower {
   void stop();
 
  private:
-  /// The latest restore point of a database.
-  struct Head {
-    Object object;  ///< its TXID is 0 if the backup has no objects of the database
-    DatabasePoint point;
-    bool has_content() const { return object.max != Txid(0) && !point.is_deletion(); }
-  };
+  /// What a database lacks of the restore point.
   struct Change {
-    Head head;
-    std::vector<Object> uploads{};  ///< those that lead from the installed point to `head`, if they are known
+    std::optional<DatabasePoint> point{};  ///< nullopt if the restore point has no such database
+    std::vector<Object> uploads{};         ///< those that lead from the local copy to `point`, if they are known
   };
   using Changes = std::map<std::string, Change>;
   struct Failure {
@@ -66,12 +62,11 @@ class Follower {
 
   void run() EXCLUDES(mutex_);
   Result<void> poll() EXCLUDES(mutex_);
-  Result<Changes> find_changes();
-  Result<std::set<std::string>> find_names();
-  Result<std::optional<Change>> find_change(const std::string& name) const;
-  Result<std::optional<Change>> find_removal(const std::string& name, const Archive& archive) const;
-  bool goes_back(const std::string& name, const DatabasePoint& point) const;
-  Result<void> read_latest_tree();
+  Result<void> read_heartbeat() EXCLUDES(mutex_);
+  Result<void> choose_point(const History& history);
+  Result<Changes> find_changes(const Heads& heads) EXCLUDES(mutex_);
+  Result<Change> find_change(const std::string& name, Txid txid, const Heads& heads) const;
+  bool opens_directory_above(const std::string& name) const;
   Result<void> update_tree(const Changes& changes) EXCLUDES(mutex_);
   storage::ListedAt listed_at(const std::string& name, const Changes& changes) const EXCLUDES(mutex_);
   storage::ManifestEntries wanted_entries(const Changes& changes) const EXCLUDES(mutex_);
@@ -86,15 +81,16 @@ class Follower {
   storage::Replica& replica_;
   const std::unique_ptr<ObjectStore> remote_;
   const Options options_;
+  const Duration interval_;
 
   // Only poll() changes these.
-  std::map<std::string, Head> installed_;
-  std::set<std::string> unwanted_;
-  std::optional<Inventory> inventory_;  ///< nullopt if the backup has no heartbeat now
-  BarrierToken barrier_;                ///< of that heartbeat
+  BarrierToken barrier_;  ///< of the last heartbeat
+  HistoryCache history_;
+  std::pair<std::uint64_t, std::uint64_t> writer_{};  ///< History::cluster and History::epoch
+  Versions versions_;                                 ///< of the restore point that it follows
+  std::map<std::string, Txid> installed_;
   Tree tree_;
-  std::optional<std::pair<Checksum, TreeOrigin>> newest_tree_;  ///< the identity and origin of tree_ so far
-  std::optional<ObjectInfo> installed_tree_;                    ///< Tree::last_read
+  std::optional<Checksum> installed_tree_;  ///< Tree::identity()
 
   mutable Mutex mutex_{"Follower"};
   std::set<std::string> damaged_ GUARDED_BY(mutex_);            ///< see fetch_again()
@@ -104,7 +100,6 @@ class Follower {
   BarrierToken reached_ GUARDED_BY(mutex_);                     ///< of that poll's heartbeat
   BarrierToken asked_ GUARDED_BY(mutex_);  ///< the last token for which a poll was started
   MonotonicTime asked_at_ GUARDED_BY(mutex_){};
-  Duration pause_ GUARDED_BY(mutex_){};
   std::optional<Heartbeat> heartbeat_ GUARDED_BY(mutex_);
   MonotonicTime heartbeat_at_ GUARDED_BY(mutex_){};  ///< about when the primary wrote it
   bool is_overdue_ GUARDED_BY(mutex_) = false;       ///< the heartbeat, at the last poll

@@ -132,7 +132,7 @@ const std::vector<ConfigKey>& backup_keys() {
        "be a read-only replica of this backup, without a connection to any node",
        set_source_url<&BackupConfig::follow>},
       {"backup.follow-interval", "--follow-interval", "DURATION",
-       "time between two polls of --follow (default 1s; with more than six databases, 100ms longer for each)",
+       "time between two polls of --follow (default 1s)",
        [](Config& c, const std::string& v) { return set_period(c.backup.follow_interval_ms, v, false); }},
       {"backup.key-file", "--backup-key-file", "FILE",
        "encrypt the backups with this file of `sluice backup keygen`; without a copy of it, they cannot be "

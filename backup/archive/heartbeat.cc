@@ -40,7 +40,6 @@ std::optional<Heartbeat> parse_heartbeat(std::string_view text) {
   for (std::int64_t* const number : {&heartbeat.time_ms, &heartbeat.interval_ms, &heartbeat.lag_ms})
     if (!(fields >> *number) || *number < 0 || *number > kLargest) return std::nullopt;
   for (std::string kind, rest; fields >> kind && fields.ignore() && std::getline(fields, rest);) {
-    if (kind == "exclude") heartbeat.excluded.patterns.push_back(rest);
     if (BarrierToken& token = heartbeat.barrier; kind == "barrier")
       if (!(std::istringstream(rest) >> token.watermark.epoch >> token.epoch_id >> token.watermark.time_us))
         token = {};
@@ -58,7 +57,6 @@ std::optional<Heartbeat> parse_heartbeat(std::string_view text) {
 
 Result<void> write_heartbeat(ObjectStore& store, const Heartbeat& heartbeat) {
   std::string text = fmt::format("{} {} {}\n", heartbeat.time_ms, heartbeat.interval_ms, heartbeat.lag_ms);
-  for (const std::string& pattern : heartbeat.excluded.patterns) text += "exclude " + pattern + "\n";
   for (const auto& [name, end] : heartbeat.inventory)
     text += name.empty() ? fmt::format("files {}\n", to_hex(end))
                          : fmt::format("database {} {}\n", to_hex(end), key_of_name(name));

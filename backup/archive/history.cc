@@ -264,6 +264,12 @@ const RestorePoint* History::find(const Update& update) const {
   return found != points.end() ? &*found : nullptr;
 }
 
+const RestorePoint* History::latest() const {
+  const auto last = std::ranges::find_last_if(
+      points, [](const RestorePoint& point) { return !point.name.starts_with(kLaterCommitsPoint); });
+  return last.empty() ? nullptr : &last.front();
+}
+
 const RestorePoint& History::oldest_continuous() const {
   CHECK(!points.empty());
   const RestorePoint* const oldest =

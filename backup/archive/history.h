@@ -15,6 +15,9 @@
 
 namespace sluice::backup {
 
+/// Begins the name of a point that keeps the uploads which were ahead of the last restore point.
+inline constexpr std::string_view kLaterCommitsPoint = "later-commits-";
+
 /// One state of all databases and ordinary files.
 struct RestorePoint {
   std::uint64_t number = 0;      ///< gives the order of the points
@@ -121,6 +124,8 @@ struct History {
   const RestorePoint* find(const std::string& name) const;
   /// nullptr if a damaged list has lost it.
   const RestorePoint* find(const Update& update) const;
+  /// The last point that was a state of a primary; nullptr if there is none.
+  const RestorePoint* latest() const;
   /// The first point of the continuous period. There must be one.
   const RestorePoint& oldest_continuous() const;
   /// Leaves out the names that are absent.
@@ -139,11 +144,17 @@ struct HistoryPlace {
   std::uint64_t recent_bytes = 0;    ///< of all writes of the recent points since then
 };
 
+/// Spares a reader that polls the download of the complete list, which never changes.
+struct HistoryCache {
+  ObjectInfo object{};
+  History list{};
+};
+
 // These functions block on the store.
 
 /// Empty if the backup has none. If the latest list is damaged, it reads the one before. Errc::corrupt if
 /// that fails too.
-Result<History> read_history(ObjectStore& store, HistoryPlace* place = nullptr);
+Result<History> read_history(ObjectStore& store, HistoryPlace* place = nullptr, HistoryCache* cache = nullptr);
 /// The sequence number of the latest complete list, or 0. Takes one request.
 Result<std::uint64_t> latest_history(ObjectStore& store);
 /// Writes the next complete list, and advances `place`. Errc::exists if another writer was faster.

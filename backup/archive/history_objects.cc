@@ -188,14 +188,26 @@ Result<void> add_marked_uploads(ObjectStore& store, History& history) {
   return {};
 }
 
-Result<History> read_listed_history(ObjectStore& store, HistoryPlace* place) {
+/// Like read_into(), for an empty `history`.
+Result<bool> read_complete_list(ObjectStore& store, const ObjectInfo& object, History& history,
+                                HistoryCache* cache) {
+  if (cache != nullptr && cache->object == object) {
+    history = cache->list;
+    return true;
+  }
+  TRY_ASSIGN(const bool is_intact, read_into(store, object, history));
+  if (cache != nullptr && is_intact) *cache = {object, history};
+  return is_intact;
+}
+
+Result<History> read_listed_history(ObjectStore& store, HistoryPlace* place, HistoryCache* cache) {
   TRY_ASSIGN(const auto listed, list_history(store));
   if (place != nullptr) *place = {listed.empty() ? 0 : sequence_of(listed.rbegin()->first)};
   for (auto object = listed.rbegin(); object != listed.rend(); ++object) {
     const std::uint64_t sequence = sequence_of(object->first);
     if (object->first != complete_key(sequence)) continue;
     History history;
-    TRY_ASSIGN(bool is_intact, read_into(store, object->second, history));
+    TRY_ASSIGN(bool is_intact, read_complete_list(store, object->second, history, cache));
     const bool has_complete_list = is_intact;
     if (const auto recent = listed.find(recent_key(sequence)); is_intact && recent != listed.end()) {
       TRY_ASSIGN(is_intact, read_into(store, recent->second, history));
@@ -227,10 +239,10 @@ Result<std::uint64_t> latest_history(ObjectStore& store) {
 }
 
 // A writer can remove a list just after the listing.
-Result<History> read_history(ObjectStore& store, HistoryPlace* place) {
+Result<History> read_history(ObjectStore& store, HistoryPlace* place, HistoryCache* cache) {
   constexpr int kMaxListings = 5;
   for (int listings = 1;; ++listings) {
-    auto history = read_listed_history(store, place);
+    auto history = read_listed_history(store, place, cache);
     if (history.has_value() || history.error().code != Errc::not_found || listings == kMaxListings)
       return history;
   }

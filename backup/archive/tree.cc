@@ -232,6 +232,21 @@ Result<void> visit_continuous(ObjectStore& store, const PointObjects& all, std::
   return {};
 }
 
+/// Applies the points up to `version`, unless a snapshot between them has moved the contents.
+Result<void> continue_to_version(ObjectStore& store, std::uint64_t version, Tree& tree) {
+  if (tree.damage || tree.points == 0 || tree.generation != version >> 32 || tree.identity().value() >= version)
+    return {};
+  TRY_ASSIGN(PointObjects listed, list_points(store, tree.generation, tree.first_read.last));
+  std::erase_if(listed, [version](const PointObject& object) {
+    return point_number(object.generation, object.is_complete() ? object.last : object.first) >= version;
+  });
+  const auto beginning = std::ranges::find_last_if(listed, &PointObject::is_complete);
+  if (beginning.empty() || !can_continue(tree, listed, beginning.front(), kLatestTree)) return {};
+  TRY(apply_objects(store, plan_points(listed, tree.points), kLatestTree, tree,
+                    [&]() -> Result<bool> { return tree.identity().value() != version; }));
+  return {};
+}
+
 }  // namespace
 
 // The maintenance replaces objects meanwhile, so a version is lost only if it stays unread while nothing
@@ -254,6 +269,8 @@ Result<void> visit_tree_versions(ObjectStore& store, const std::set<std::uint64_
 }
 
 Result<void> read_tree_version(ObjectStore& store, std::uint64_t version, Tree& tree) {
+  TRY(continue_to_version(store, version, tree));
+  if (!tree.damage && tree.identity().value() == version) return {};
   tree = {.damage = make_error(Errc::corrupt, fmt::format("{}/{}points/ has lost the list of these files",
                                                           store.url(), kTreeDirectory))};
   return visit_tree_versions(store, {version}, [&tree](Tree& found) {

@@ -58,7 +58,8 @@ Result<void> read_tree(ObjectStore& store, std::int64_t time_ms, Tree& tree, con
 /// contents that are new since the previous call. It skips the states that cannot be read.
 Result<void> visit_tree_versions(ObjectStore& store, const std::set<std::uint64_t>& versions,
                                  FunctionRef<Result<void>(Tree&)> visit);
-/// Makes `tree` the state with this Tree::identity(), or sets Tree::damage.
+/// Makes `tree` the state with this Tree::identity(), or sets Tree::damage. If `tree` is an earlier state of
+/// the same backup, it usually reads only the points in between.
 Result<void> read_tree_version(ObjectStore& store, std::uint64_t version, Tree& tree);
 /// Reads only `object`, which is_complete(). Errc::corrupt.
 Result<Tree> read_complete_point(ObjectStore& store, const PointObject& object);

@@ -6,11 +6,8 @@
 namespace sluice::backup {
 
 Moment Moment::latest(const History& history) {
-  const auto is_complete = [](const RestorePoint& point) {
-    return !point.name.starts_with(kLaterCommitsPoint);
-  };
-  const auto last = std::ranges::find_last_if(history.points, is_complete);
-  return history.has_unfinished_upload && !last.empty() ? Moment(history, last.front()) : Moment();
+  const RestorePoint* const last = history.latest();
+  return history.has_unfinished_upload && last != nullptr ? Moment(history, *last) : Moment();
 }
 
 Result<Moment> Moment::at(const History& history, std::int64_t time_ms) {
@@ -68,9 +65,9 @@ Result<Selection> Moment::select(ObjectStore& store, const Scope& scope) const {
 Result<void> Moment::read_files(ObjectStore& store, Tree& tree, const Inventory& inventory) const {
   if (!versions_) return read_tree(store, time_ms_, tree, inventory);
   const auto files = versions_->find("");
-  if (files != versions_->end() && !tree.damage && tree.identity().value() == files->second.id) return {};
+  if (files != versions_->end()) return read_tree_version(store, files->second.id, tree);
   tree = {};
-  return files != versions_->end() ? read_tree_version(store, files->second.id, tree) : Result<void>();
+  return {};
 }
 
 Result<Target> target_of_one(const History& history, const std::string& database, std::int64_t time_ms) {

@@ -7,9 +7,6 @@
 
 namespace sluice::backup {
 
-/// Begins the name of a point that keeps the uploads which were ahead of an unfinished one.
-inline constexpr std::string_view kLaterCommitsPoint = "later-commits-";
-
 /// One state of a backup: its latest uploads, a restore point, or a time before its first restore point.
 /// Value type.
 class Moment {

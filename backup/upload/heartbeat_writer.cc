@@ -74,7 +74,6 @@ Result<void> HeartbeatWriter::write(std::int64_t lag_ms, When when) {
   Heartbeat heartbeat{local_.clock().wall_ms(),
                       policy_.heartbeat_interval_ms(),
                       lag_ms,
-                      policy_.excluded,
                       inherited_,
                       barrier_};
   for (const auto& [name, end] : ends)

@@ -205,28 +205,27 @@ def write_at(path, offset, content):
 class Follower(LossCase):
     def test_keeps_its_copies_and_reports_the_loss(self):
         primary = self.backed_up()
+        history, earlier = self.directory + "/.sluice/history", self.root + "/earlier"
         self.write_history(primary, 1)
-        for version in (b"old", b"new"):
-            earlier_points = self.objects(".sluice-files/points/*/*")
-            write(primary.path("f"), version)
-            content = self.write_history(primary, 1)[0][1]
+        primary.stop()
+        with as_root():
+            shutil.copytree(history, earlier)
+        primary.start()
+        write(primary.path("f"), b"new")
+        content = self.write_history(primary, 1)[0][1]
         primary.stop()
         follower = self.follower()
         follower.wait_ready()
-        heartbeat = self.directory + "/.sluice/heartbeat"
-        upload = self.objects("app.db/ltx/0/*")[-1]
-        # The very last point may have only modification times.
-        points = self.objects(".sluice-files/points/*/*")[len(earlier_points):]
-        # Without the heartbeat, the follower has only its own copy to compare with.
-        for lost in ([self.directory + "/app.db"], [upload], points[-1:], [heartbeat, upload], [heartbeat, *points]):
-            reports = follower.log_tail(10_000).count("has lost objects")
-            with self.without(*lost):
-                wait_until(lambda: follower.log_tail(10_000).count("has lost objects") > reports, 30, follower.log_tail)
-                self.assertEqual((dump(follower.path("app.db")), read(follower.path("f"))), (content, b"new"))
-            wait_until(lambda: not follower.status()["follower"]["problems"] and int(read(follower.path(".lag"))) < 1000, 30,
-                       follower.log_tail)
-            requests = follower.status()["follower"]["requests"]
-            wait_until(lambda: follower.status()["follower"]["requests"] > requests + 20, 30, "another poll has ended")
+        with as_root():
+            shutil.rmtree(history)
+        for cause in "no restore point", "has lost its restore point":
+            follower.stop()
+            if "lost" in cause:
+                with as_root():
+                    os.rename(earlier, history)
+            follower.start()
+            wait_until(lambda cause=cause: cause.encode() in follower.get("/v1/ready")[1], 30, follower.log_tail)
+            self.assertEqual((dump(follower.path("app.db")), read(follower.path("f"))), (content, b"new"))
 
 
 class Success(LossCase):

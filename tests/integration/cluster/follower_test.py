@@ -1,4 +1,4 @@
-"""Replicas that follow a backup (decision 0033), and clusters that start from another one's backup."""
+"""Replicas that follow a backup, and clusters that start from another one's backup."""
 
 import contextlib
 import glob
@@ -9,7 +9,7 @@ import shutil
 import sqlite3
 import threading
 
-from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute, retention
+from backup_case import COMPACTING, FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, retention
 from cases import OTHER_USER, as_root, as_user, connect, count, settle, settled_position, wait_until
 from files_test import discarded, read, shell, tree, write
 from nodes import TestFailure
@@ -67,11 +67,17 @@ class Follower(FollowerCase):
             os.chmod(path, 0o644)
         self.check_private_until_the_change_has_arrived(write_and_open)
 
-    def check_private_until_the_change_has_arrived(self, change):
+    def test_older_content_stays_private_when_its_directory_is_opened(self):
+        def delete_and_open(path):
+            execute(path, "DELETE FROM t")
+            os.chmod(os.path.dirname(path), 0o755)
+        self.check_private_until_the_change_has_arrived(delete_and_open, directory_mode=0o700, mode=0o644)
+
+    def check_private_until_the_change_has_arrived(self, change, directory_mode=0o777, mode=0o600):
         primary = self.backed_up()
-        os.chmod(primary.mount, 0o777)
+        os.chmod(primary.mount, directory_mode)
         old = add_rows(primary.path("a.db"))
-        os.chmod(primary.path("a.db"), 0o600)
+        os.chmod(primary.path("a.db"), mode)
         follower = self.follower()
         self.assert_follows(primary, follower)
         follower.stop()
@@ -98,6 +104,42 @@ class Follower(FollowerCase):
         follower.wait_ready()
         arrived = os.stat(follower.path("a.db"))
         self.assertEqual((arrived.st_uid, arrived.st_mode, dump(follower.path("a.db"))), (info.st_uid, info.st_mode, new))
+
+    def test_uploads_count_only_with_their_restore_point(self):
+        primary = self.backed_up(extra=[*FAST, *NO_COMPACTION])
+        write(primary.path("f"), b"old")
+        contents = {name: add_rows(primary.path(name)) for name in ("a.db", "b.db")}
+        primary.stop()
+        with as_root():
+            shutil.copytree(self.directory + "/.sluice/history", self.root + "/history")
+        primary.start()
+        write(primary.path("f"), b"new")
+        add_rows(primary.path("a.db"))
+        primary.stop()
+        with as_root():
+            shutil.rmtree(self.directory + "/.sluice/history")
+            os.rename(self.root + "/history", self.directory + "/.sluice/history")
+        follower = self.follower()
+        follower.wait_ready()
+        self.sluice("restore", "--all", "-o", restored := self.output(), self.url())
+        self.wipe(primary)
+        primary.start()
+        for root in follower.mount, restored, primary.mount:
+            with self.subTest(root), as_root():
+                self.assertEqual(({name: dump(f"{root}/{name}") for name in contents}, read(f"{root}/f")), (contents, b"old"))
+
+    def test_idle_databases_cost_no_request(self):
+        primary = self.backed_up()
+        for number in range(30):
+            add_rows(primary.path(f"{number}.db"), 1)
+        self.sync(primary)
+        follower = self.node("follower", extra=["--follow", self.url(), "--follow-interval", "1h"])
+        follower.wait_ready()
+        before = follower.status()["follower"]["requests"]
+        content = add_rows(primary.path("7.db"))
+        settle(primary, follower, backup=True)
+        self.assertEqual(dump(follower.path("7.db")), content)
+        self.assertLess(follower.status()["follower"]["requests"] - before, 20)
 
     def test_barrier_waits_for_no_interval(self):
         primary = self.backed_up(extra=["--backup-interval", "1h"])
@@ -410,17 +452,19 @@ class Staging(BackupCase):
         self.assertEqual(count(production.path("own/.sluice-files/points/app.db")), 50)
 
 
-class Exclusion(BackupCase):
+class Exclusion(FollowerCase):
     def test_database_that_is_excluded_later_is_reported(self):
         primary = self.backed_up()
         add_rows(primary.path("app.db"))
-        self.sync(primary)
+        write(primary.path("f"), b"file")
+        follower = self.follower()
+        self.assert_follows(primary, follower)
         primary.stop()
         primary.extra += ["--backup-exclude", "*.db"]
         primary.start()
         self.assertIn("app.db: not backed up", self.sluice("backup", "verify", "--url", primary.url)[0])
-        follower = self.node("follower", extra=["--follow", self.url()])
-        wait_until(lambda: b"--backup-exclude matches it" in follower.get("/v1/status")[1], 30, follower.log_tail)
+        settle(primary, follower, backup=True)
+        self.assertFalse(os.path.exists(follower.path("app.db")))
         self.wipe(primary)
         primary.start()
         self.assertIn("app.db is not restored", primary.log_tail())

@@ -287,6 +287,25 @@ TEST_F(BackupOfFiles, SnapshotLeavesNoUploadsBehindThatArriveMeanwhile) {
   EXPECT_EQ(keys("points").size(), 4u) << "the first and the last upload, the merged object and the snapshot";
 }
 
+TEST_F(BackupOfFiles, ReaderOfVersionsContinuesItsTree) {
+  std::map<std::uint64_t, FileModel> states;
+  for (int round = 0; round < 12; ++round) {
+    if (round == 6) clock_.advance(policy_.snapshot_interval_ms);
+    write_log(round % 2 == 0 ? 17 : 1);
+    states[term_->uploader.uploaded_identity()] = model_;
+  }
+  ASSERT_THAT(keys("snapshot"), ::testing::SizeIs(1));
+  Tree tree;
+  int fresh_reads = 0;
+  for (const auto& [version, files] : states) {
+    tree.added.emplace();  // a tree that is read again loses this
+    ASSERT_TRUE(read_tree_version(store_, version, tree).has_value());
+    EXPECT_EQ(download(tree).value(), files);
+    fresh_reads += tree.added ? 0 : 1;
+  }
+  EXPECT_EQ(fresh_reads, 2) << "at first, and after the snapshot";
+}
+
 TEST_F(BackupOfFiles, CorruptSnapshotIsBypassedAndKeepsItsPredecessor) {
   write_log(5);
   clock_.advance(policy_.snapshot_interval_ms);
