@@ -76,7 +76,6 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
                },
                [this](const std::string& name, Checksum checksum) { return was_recovered(name, checksum); },
                [this](const std::string& name, Txid txid) { return await_files_of(name, txid); },
-               [this](FunctionRef<Result<void>()> write) { return write_large(write); },
                waiters_.get(),
                [this](const std::string& name) {
                  return std::max(heartbeats_.stored_end(name), history_.highest_version(name));
@@ -185,8 +184,9 @@ BackupStatus Destination::status() const {
       since_ms != 0 && local_.manifest().file_count() != 0)
     status.lag_ms = std::max(status.lag_ms, local_.clock().wall_ms() - since_ms);
   // An upload counts once its point is stored.
-  if (const auto since = history_.unstored_since(); since && waiters_ == nullptr && has_own_uploads())
-    status.lag_ms = std::max(status.lag_ms, 1 + (local_.clock().now() - *since) / milliseconds(1));
+  for (const auto since : {recorder_.incomplete_since(), history_.unstored_since()})
+    if (since && waiters_ == nullptr && has_own_uploads())
+      status.lag_ms = std::max(status.lag_ms, 1 + (local_.clock().now() - *since) / milliseconds(1));
   status.is_behind = status.lag_ms > kLongLagMs + 2 * policy_.upload_interval_ms;
   status.doubt = doubt();
   status.is_verification_overdue = policy_.verify_interval_ms != 0 &&
@@ -799,6 +799,7 @@ Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outc
   files_uploaded();
   if (waiters_ != nullptr) {
     TRY(await_attributes());
+    TRY(history_.announce_what_counts());
     waiters_->uploaded_manifest(std::min(end, tree_.uploaded_end()));
   }
   if (outcomes != nullptr && has_files)
@@ -817,6 +818,7 @@ void Destination::note_tree_outcome(const Result<void>& outcome) {
 
 /// See UploadContext::await_files. A commit that waits for the backup always waits for its files too.
 Result<void> Destination::await_files_of(const std::string& name, Txid txid) {
+  TRY(history_.announce_what_counts());
   const storage::Manifest::Cursor end =
       std::min(local_.manifest().files_end(), recorder_.manifest_end_at(name, txid));
   if (tree_.uploaded_end() >= end) return {};
@@ -832,8 +834,7 @@ Result<void> Destination::await_files_of(const std::string& name, Txid txid) {
   }
 }
 
-/// Waits until the backup has the manifest up to `end`. If a large upload outlasts the `patience`, it records
-/// in the store that commits go ahead of their files, and returns.
+/// Waits until the backup has the manifest up to `end`, or until a large upload has outlasted the `patience`.
 Result<void> Destination::await_files(storage::Manifest::Cursor end, Patience patience,
                                       const Cancelled& cancelled) {
   constexpr auto kSmallUpload = std::chrono::seconds(2);
@@ -842,32 +843,15 @@ Result<void> Destination::await_files(storage::Manifest::Cursor end, Patience pa
     const auto progress = patience == Patience::for_small_upload ? tree_.progress() : std::nullopt;
     return progress && monotonic_now() - progress->began > kSmallUpload;
   };
-  {
-    MutexLock lock(tree_outcome_mutex_);
-    const std::uint64_t failures = tree_failures_;
-    while (tree_.uploaded_end() < end && !is_overdue()) {
-      if (cancelled_ || cancelled()) return make_error(Errc::cancelled, "the upload has not finished");
-      if (tree_failures_ != failures && tree_outcome_.has_error()) return tree_outcome_;
-      if (read_end_ < end || tree_outcome_.has_error()) schedule(Chore::save_tree, Duration::zero());
-      tree_saved_.wait_until(tree_outcome_mutex_, deadline_in(kPoll));
-    }
+  MutexLock lock(tree_outcome_mutex_);
+  const std::uint64_t failures = tree_failures_;
+  while (tree_.uploaded_end() < end && !is_overdue()) {
+    if (cancelled_ || cancelled()) return make_error(Errc::cancelled, "the upload has not finished");
+    if (tree_failures_ != failures && tree_outcome_.has_error()) return tree_outcome_;
+    if (read_end_ < end || tree_outcome_.has_error()) schedule(Chore::save_tree, Duration::zero());
+    tree_saved_.wait_until(tree_outcome_mutex_, deadline_in(kPoll));
   }
-  // With `sync: backup`, a restore must keep taking the latest uploads, because they have confirmed commits.
-  if (tree_.uploaded_end() >= end || waiters_ != nullptr) return {};
-  for (auto known = ahead_of_files_.load();
-       known < end && !ahead_of_files_.compare_exchange_weak(known, end);) {
-  }
-  return history_.mark_unfinished_upload();
-}
-
-/// See UploadContext::write_large, and await_files().
-Result<void> Destination::write_large(FunctionRef<Result<void>()> write) {
-  if (waiters_ != nullptr) return write();
-  ++large_writes_;
-  Result<void> done = history_.mark_unfinished_upload();
-  if (done.has_value()) done = write();
-  --large_writes_;
-  return done;
+  return {};
 }
 
 void Destination::files_uploaded() {

@@ -64,6 +64,9 @@ class Destination {
   /// replicate is an error too, because the backup lacks it (I14). For all databases, it also stores a
   /// restore point, whose time the outcomes then have.
   Outcomes sync(const std::string& name, const UploadRequest& request, const Cancelled& cancelled);
+  /// Lets the uploads so far count, by storing a restore point with them. Call it after sync() of one
+  /// database.
+  Result<void> count_uploads(const Cancelled& cancelled);
   /// Tells the followers that the store has all that `token` covers. Call it after a successful sync().
   Result<void> record_barrier(const BarrierToken& token);
   enum class Depth {
@@ -162,7 +165,8 @@ class Destination {
   void add_point(std::int64_t time_ms, const Versions& all, const VersionRecord& application,
                  std::uint32_t mark);
   void schedule_points();
-  Result<std::int64_t> store_point(const UploadRequest& request, const Cancelled& cancelled);
+  Result<std::int64_t> store_point(const UploadRequest& request, const Cancelled& cancelled,
+                                   const std::set<std::string>& refused = {});
   bool has_own_uploads() const;
   Result<void> save_history();
   Result<void> edit_history(FunctionRef<Result<void>(History&)> edit);
@@ -186,7 +190,6 @@ class Destination {
   Duration tree_delay() const;
   Duration short_delay() const;
   Result<void> await_files_of(const std::string& name, Txid txid);
-  Result<void> write_large(FunctionRef<Result<void>()> write);
   enum class Patience { until_done, for_small_upload };
   Result<void> await_files(storage::Manifest::Cursor end, Patience patience, const Cancelled& cancelled)
       EXCLUDES(tree_outcome_mutex_);
@@ -237,21 +240,14 @@ class Destination {
   std::atomic<unsigned> absent_retries_{0};
   std::atomic<unsigned> verify_retries_{0};
 
-  HistoryKeeper history_{*remote_,
-                         policy_,
-                         local_.clock(),
-                         *lineage_,
-                         [this] { return tree_.uploaded_end() < ahead_of_files_ || large_writes_ != 0; },
-                         [this] { return uploads_.heads(); }};
+  HistoryKeeper history_{
+      *remote_, policy_, local_.clock(), *lineage_, waiters_ == nullptr, [this] { return uploads_.heads(); }};
   PointRecorder recorder_{local_, context_, std::bind_front(&Destination::add_point, this)};
   std::atomic<std::uint64_t> captures_begun_{0};
   std::atomic<std::uint64_t> captures_ended_{0};
   std::atomic<MonotonicTime> next_cut_{};  ///< the earliest time for it
   std::atomic<MonotonicTime>
       next_history_{};  ///< the earliest time at which points are listed that need no hurry
-  /// Uploaded commits may need the manifest up to here.
-  std::atomic<storage::Manifest::Cursor> ahead_of_files_{1};
-  std::atomic<unsigned> large_writes_{0};  ///< that are running
   mutable Mutex offer_mutex_{"Destination.offer"};
   BackupStatus offer_ GUARDED_BY(offer_mutex_);  ///< the part that follows from the History
   /// By name, Needs::oldest and the number of earlier versions, when its maintenance was last scheduled for

@@ -123,14 +123,19 @@ void Destination::schedule_points() {
     schedule(Chore::save_points, is_urgent ? Duration::zero() : next_history_.load() - monotonic_now());
 }
 
-/// Waits for a restore point with everything so far, stores it, and returns its time.
-Result<std::int64_t> Destination::store_point(const UploadRequest& request, const Cancelled& cancelled) {
+/// Waits for a restore point with everything so far, stores it, and returns its time. Gives up if an upload
+/// fails that is not among the `refused` ones.
+Result<std::int64_t> Destination::store_point(const UploadRequest& request, const Cancelled& cancelled,
+                                              const std::set<std::string>& refused) {
   constexpr auto kPoll = milliseconds(2);
   // save_tree() has just made a cut. If that is dropped, the changes that caused it lead to another one.
   for (const std::uint64_t wanted = recorder_.counts().first; recorder_.counts().second < wanted;) {
     if (cancelled_ || cancelled()) return make_error(Errc::cancelled, "the upload has not finished");
-    if (const BackupStatus now = board_.status(); has_failing_upload() && !now.failing.empty())
-      return make_error(Errc::unavailable, now.failing.begin()->second);
+    const BackupStatus now = board_.status();
+    for (const std::string& name : board_.failing(StatusBoard::Work::upload))
+      if (const auto failure = now.failing.find(name);
+          failure != now.failing.end() && !refused.contains(name))
+        return make_error(Errc::unavailable, failure->second);
     std::this_thread::sleep_for(kPoll);
   }
   const auto pin = [&request](History& history) {
@@ -145,6 +150,19 @@ Result<std::int64_t> Destination::store_point(const UploadRequest& request, cons
     time_ms = history.points.empty() ? 0 : history.points.back().time_ms;
   });
   return time_ms;
+}
+
+// A point has all databases and files. It has a database as unknown if the store keeps refusing it.
+Result<void> Destination::count_uploads(const Cancelled& cancelled) {
+  if (waiters_ != nullptr) return {};
+  std::set<std::string> refused;
+  for (const auto& [name, outcome] : upload_now("", {}, cancelled)) {
+    if (outcome.has_value()) continue;
+    if (name.empty() || is_outage(outcome.error())) return outcome.error();
+    refused.insert(name);
+  }
+  TRY(store_point({}, cancelled, refused));
+  return {};
 }
 
 BarrierToken Destination::start_of_term() const {

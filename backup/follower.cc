@@ -48,8 +48,9 @@ Result<void> advance_to(const storage::Store& local, const FollowedPoint& next, 
   if (next == last) return {};
   // A new list begins with a low number, and a clock can be set back.
   if (next.cluster == last.cluster && next.number < last.number && next.time_ms < last.time_ms)
-    return make_error(Errc::corrupt, fmt::format("{} has lost its restore point of {}, so this node keeps its copy",
-                                                 url, format_utc(last.time_ms)));
+    return make_error(Errc::corrupt,
+                      fmt::format("{} has lost its restore point of {}, so this node keeps its copy", url,
+                                  format_utc(last.time_ms)));
   return write_file_atomically(local.fs(), path,
                                as_bytes(fmt::format("{} {} {}\n", next.cluster, next.number, next.time_ms)));
 }
@@ -110,7 +111,10 @@ Result<void> Follower::check_may_follow(const storage::Store& local) {
 
 Follower::Follower(storage::Store& local, storage::Replica& replica, std::unique_ptr<ObjectStore> remote,
                    Options options)
-    : local_(local), replica_(replica), remote_(std::move(remote)), options_(std::move(options)),
+    : local_(local),
+      replica_(replica),
+      remote_(std::move(remote)),
+      options_(std::move(options)),
       interval_(options_.interval != Duration::zero() ? options_.interval : kDefaultInterval) {
   scheduler_.schedule("", monotonic_now());
 }
@@ -186,7 +190,8 @@ void Follower::run() {
   if (done.has_value() && (!polled_ || !error_.empty())) LOG_INFO("caught up with {}", remote_->url());
   error_ = done.has_error() ? done.error().message : "";
   if (done.has_value()) std::tie(polled_, reached_) = std::tuple(began, barrier_);
-  scheduler_.schedule("", began + (done.has_value() ? interval_ : std::max<Duration>(interval_, kDefaultInterval)));
+  scheduler_.schedule(
+      "", began + (done.has_value() ? interval_ : std::max<Duration>(interval_, kDefaultInterval)));
 }
 
 Result<void> Follower::poll() {
@@ -216,7 +221,8 @@ Result<void> Follower::read_heartbeat() {
   const MonotonicTime now = monotonic_now();
   // Only the age of the first heartbeat depends on the primary's clock.
   if (heartbeat && !heartbeat_)
-    heartbeat_at_ = now - milliseconds(std::max<std::int64_t>(local_.clock().wall_ms() - heartbeat->time_ms, 0));
+    heartbeat_at_ =
+        now - milliseconds(std::max<std::int64_t>(local_.clock().wall_ms() - heartbeat->time_ms, 0));
   if (heartbeat && heartbeat_ && heartbeat->time_ms != heartbeat_->time_ms) heartbeat_at_ = now;
   if (heartbeat) heartbeat_ = heartbeat;
   const bool is_overdue =
@@ -273,11 +279,14 @@ Result<Follower::Changes> Follower::find_changes(const Heads& heads) {
   std::vector<std::pair<std::string, Txid>> behind;
   for (const auto& [name, version] : versions_) {
     if (name.empty() || !is_followed(name)) continue;
-    if (const auto own = installed_.find(name); own != installed_.end() && own->second == Txid(version.id)) continue;
+    if (const auto own = installed_.find(name); own != installed_.end() && own->second == Txid(version.id))
+      continue;
     installed_.erase(name);
     if (!is_due(name)) continue;
-    if (version.has_content()) behind.emplace_back(name, version.id);
-    else TRY(record_outcome(name, make_error(Errc::not_found, "the primary has not backed it up")));
+    if (version.has_content())
+      behind.emplace_back(name, version.id);
+    else
+      TRY(record_outcome(name, make_error(Errc::not_found, "the primary has not backed it up")));
   }
   std::vector<std::optional<Change>> found(behind.size());
   TRY(for_each_request(behind.size(), [&](std::size_t i) -> Result<void> {
@@ -333,7 +342,8 @@ storage::ListedAt Follower::listed_at(const std::string& name, const Changes& ch
   const auto change = changes.find(name);
   if (change == changes.end()) {
     const MutexLock lock(mutex_);
-    return is_hidden && failures_.contains(name) ? storage::ListedAt{Epoch(0), Txid(INT64_MAX)} : storage::ListedAt();
+    return is_hidden && failures_.contains(name) ? storage::ListedAt{Epoch(0), Txid(INT64_MAX)}
+                                                 : storage::ListedAt();
   }
   const std::optional<DatabasePoint>& point = change->second.point;
   if (!point) return {};
@@ -341,10 +351,11 @@ storage::ListedAt Follower::listed_at(const std::string& name, const Changes& ch
     const Attributes& next = point->origin->attributes;
     const bool is_same_database = next.identity == own->identity();
     if (is_same_database && point->origin->checksum == own->pos().checksum) return {};
-    is_hidden = is_hidden ||
-                (is_same_database ? storage::may_grant_more(database_entry(next), entry) : !has_rights(entry, next));
+    is_hidden = is_hidden || (is_same_database ? storage::may_grant_more(database_entry(next), entry)
+                                               : !has_rights(entry, next));
   }
-  return is_hidden ? storage::ListedAt{Epoch(0), std::max(point->txid, own->pos().txid.next())} : storage::ListedAt();
+  return is_hidden ? storage::ListedAt{Epoch(0), std::max(point->txid, own->pos().txid.next())}
+                   : storage::ListedAt();
 }
 
 /// The manifest that this node has once `changes` are installed.
@@ -379,8 +390,10 @@ Result<void> Follower::update_tree(const Changes& changes) {
   const auto changes_entry = [&manifest](const auto& change) {
     const std::optional<DatabasePoint>& point = change.second.point;
     const storage::ManifestEntry own = manifest.find(change.first);
-    if (!point || own.type != storage::EntryType::database) return point || own.type == storage::EntryType::database;
-    return own.listed_at != storage::ListedAt() || (point->origin && !has_rights(own, point->origin->attributes));
+    if (!point || own.type != storage::EntryType::database)
+      return point || own.type == storage::EntryType::database;
+    return own.listed_at != storage::ListedAt() ||
+           (point->origin && !has_rights(own, point->origin->attributes));
   };
   if (installed_tree_ == tree_.identity() && std::ranges::none_of(changes, changes_entry)) return {};
   installed_tree_.reset();
@@ -434,8 +447,12 @@ Result<void> Follower::install(const std::string& name, const Change& change) {
   if (!change.point) {
     const DatabaseState own = local_.find(name)->state();
     TRY(database->begin_snapshot(own.page_size, 0));
-    return database->finish_snapshot(
-        {{own.pos.txid.next(), kEmptyChecksum}, Epoch(0), own.page_size, 0, local_.clock().wall_ms(), own.identity});
+    return database->finish_snapshot({{own.pos.txid.next(), kEmptyChecksum},
+                                      Epoch(0),
+                                      own.page_size,
+                                      0,
+                                      local_.clock().wall_ms(),
+                                      own.identity});
   }
   const DatabasePoint& point = *change.point;
   const Pos from = database->logged();

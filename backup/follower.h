@@ -50,7 +50,7 @@ class Follower {
   /// What a database lacks of the restore point.
   struct Change {
     std::optional<DatabasePoint> point{};  ///< nullopt if the restore point has no such database
-    std::vector<Object> uploads{};         ///< those that lead from the local copy to `point`, if they are known
+    std::vector<Object> uploads{};  ///< those that lead from the local copy to `point`, if they are known
   };
   using Changes = std::map<std::string, Change>;
   struct Failure {

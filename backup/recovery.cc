@@ -162,7 +162,8 @@ Recovery::Recovery(storage::Store& local, const Claimant& claimant,
       ownerships_(ownerships_of(remotes_, local, claimant)),
       renewal_interval_(
           std::chrono::milliseconds(std::max<std::int64_t>(claimant.heartbeat_interval_ms / 2, 500))),
-      restore_from_(std::move(restore_from)),
+      restore_from_(restore_from != nullptr ? std::make_unique<HoldingStore>(std::move(restore_from))
+                                            : nullptr),
       excluded_(std::move(excluded)),
       restore_time_ms_(restore_time_ms),
       thread_([this] { run(); }) {}
@@ -210,7 +211,7 @@ void Recovery::run() {
     if (done.has_value()) done = choose_moment();
     if (done.has_value()) done = download();
     // I17: the cluster of --restore-from is running, and may have renamed a database after the listing.
-    if (done.has_value() && restore_from_ != nullptr) done = download();
+    if (done.has_value() && restore_from_ != nullptr && !moment_.is_restore_point()) done = download();
     if (done.has_value()) done = download_tree();
     if (done.has_value()) done = record_states();
     MutexLock lock(mutex_);
@@ -282,49 +283,54 @@ Result<void> Recovery::choose_stores() {
   return {};
 }
 
-Result<void> Recovery::choose_moment() {
-  if (!restore_time_ms_ || !uses_restore_from()) return choose_latest_state();
-  TRY_ASSIGN(const History history, read_history(*restore_from_));
-  const auto moment = Moment::at(history, *restore_time_ms_);
-  if (moment.has_error()) return with_context("correct --restore-timestamp", moment.error());
-  if (moment->time_ms() != moment_.time_ms()) staged_.clear();
-  moment_ = *moment;
-  LOG_INFO("restoring {} as it was at {}", restore_from_->url(), format_utc(moment_.time_ms()));
-  return {};
-}
-
-// A restore point belongs to one store, so the others cannot help with it.
-Result<void> Recovery::choose_latest_state() {
-  std::optional<std::tuple<std::int64_t, Moment, ObjectStore*>> newest;
-  for (ObjectStore* const store : stores_) {
-    TRY_ASSIGN(const std::optional<History> history, if_intact(read_history(*store)));
-    if (history && !history->points.empty() && (!newest || history->points.back().time_ms > get<0>(*newest)))
-      newest.emplace(history->points.back().time_ms, Moment::latest(*history), store);
-  }
-  const Moment moment = newest ? get<1>(*newest) : Moment();
+void Recovery::set_moment(const Moment& moment) {
   if (moment.time_ms() != moment_.time_ms()) {
     staged_.clear();
     tree_states_.reset();
   }
   moment_ = moment;
-  if (!newest || moment_.is_latest()) return {};
-  LOG_WARN("a large upload to {} had not finished, so this restores {}, the last complete state",
-           get<2>(*newest)->url(), format_utc(moment_.time_ms()));
-  if (uses_restore_from()) return {};
+}
+
+// The cluster of --restore-from may be running.
+Result<void> Recovery::choose_moment() {
+  if (!uses_restore_from()) return choose_latest_state();
+  auto history = read_history(*restore_from_);
+  if (history.has_error() && !restore_time_ms_ && is_object_damage(history.error())) history = History();
+  TRY(history);
+  const Result<Moment> moment =
+      restore_time_ms_ ? Moment::at(*history, *restore_time_ms_) : Moment::latest(*history);
+  if (moment.has_error()) return with_context("correct --restore-timestamp", moment.error());
+  set_moment(*moment);
+  if (!moment_.is_latest())
+    LOG_INFO("restoring {} as it was at {}", restore_from_->url(), format_utc(moment_.time_ms()));
+  return restore_from_->hold(*history, moment_, [](const std::string&) { return true; });
+}
+
+// These stores have no other owner, so their uploads stand still. If those are the last point, the node reads
+// them as the latest ones, which it can defer, and take from any store. A point belongs to one store.
+Result<void> Recovery::choose_latest_state() {
+  std::pair<Moment, ObjectStore*> newest{};
+  bool has_later_uploads = false;
+  for (ObjectStore* const store : stores_) {
+    TRY_ASSIGN(const std::optional<History> history, if_intact(read_history(*store)));
+    if (!history || history->latest() == nullptr) continue;
+    const Moment last = Moment::latest(*history);
+    if (newest.second == nullptr || last.time_ms() > newest.first.time_ms()) newest = {last, store};
+    if (last.is_latest()) continue;
+    Tree tree;
+    TRY_ASSIGN(const Uploads uploads, compare_uploads(*store, *history, inventories_.at(store), tree));
+    has_later_uploads = has_later_uploads || uploads == Uploads::ahead;
+  }
+  set_moment(has_later_uploads ? newest.first : Moment());
+  if (moment_.is_latest()) return {};
+  LOG_WARN("the last uploads to {} are in no restore point, so this restores {}, the last complete state",
+           newest.second->url(), format_utc(moment_.time_ms()));
   for (const auto& remote : remotes_) {
     TRY_ASSIGN(RecoveredStates kept, keep_later_commits(*remote, local_.clock().wall_ms()));
     earlier_states_.merge(kept);
   }
-  stores_ = {get<2>(*newest)};
+  stores_ = {newest.second};
   return {};
-}
-
-/// Unless the user has chosen the time, a database that the restore point could not name gets its last
-/// upload.
-Result<Target> Recovery::target_of(const std::string& name) const {
-  Result<Target> target = moment_.target_of(name);
-  const bool is_chosen = restore_time_ms_ && uses_restore_from();
-  return target.has_error() && target.error().code == Errc::io && !is_chosen ? Target(Latest{}) : target;
 }
 
 Archive Recovery::archive_of(ObjectStore* remote, const std::string& name) const {
@@ -337,7 +343,7 @@ Result<std::optional<Recovery::Source>> Recovery::find_source(const std::string&
   const Archive archive = archive_of(remote, name);
   const std::optional<Source> damaged = Source{remote, std::nullopt};
   if (!moment_.is_latest()) {
-    const auto target = target_of(name);
+    const auto target = moment_.target_of(name);
     if (target.has_error()) return target.error().code == Errc::not_found ? std::nullopt : damaged;
     const auto plan = RestorePlanner(archive, *target).plan();
     if (plan.has_value()) return std::optional(Source{remote, plan->point});
@@ -577,7 +583,7 @@ Result<Replayed> Recovery::download_database(const std::string& name, const Sour
     set_activity(fmt::format("restoring {}: {} %", name, done * 100 / total));
     return Result<void>();
   };
-  const Result<Target> target = target_of(name);
+  const Result<Target> target = moment_.target_of(name);
   if (target.has_error()) return make_error(Errc::corrupt, target.error().message);
   auto replayed = download_latest(local_, name, archives, {*target, parallelism, show_progress});
   if (moment_.is_latest()) return replayed;

@@ -9,6 +9,7 @@
 
 #include "backup/archive/recovered_states.h"
 #include "backup/owner/ownership.h"
+#include "backup/restore/holding_store.h"
 #include "backup/restore/moment.h"
 #include "backup/restore/replay.h"
 #include "backup/store/object_store.h"
@@ -92,7 +93,7 @@ class Recovery {
   Result<void> choose_stores();
   Result<void> choose_moment();
   Result<void> choose_latest_state();
-  Result<Target> target_of(const std::string& name) const;
+  void set_moment(const Moment& moment);
   bool uses_restore_from() const { return stores_.front() == restore_from_.get(); }
   Archive archive_of(ObjectStore* remote, const std::string& name) const;
   Result<void> download();
@@ -115,7 +116,7 @@ class Recovery {
   const std::vector<std::unique_ptr<ObjectStore>> remotes_;
   const std::vector<std::unique_ptr<Ownership>> ownerships_;  ///< of remotes_
   const Duration renewal_interval_;
-  const std::unique_ptr<ObjectStore> restore_from_;
+  const std::unique_ptr<HoldingStore> restore_from_;
   const storage::LocalPatterns excluded_;
   const std::optional<std::int64_t> restore_time_ms_;
   mutable Mutex mutex_{"Recovery"};

@@ -17,9 +17,9 @@ inline std::string heartbeat_key() {
 }
 
 struct Heartbeat {
-  std::int64_t time_ms = 0;           ///< by the primary's clock
-  std::int64_t interval_ms = 0;       ///< until the next heartbeat
-  std::int64_t lag_ms = 0;            ///< BackupStatus::lag_ms at that time
+  std::int64_t time_ms = 0;      ///< by the primary's clock
+  std::int64_t interval_ms = 0;  ///< until the next heartbeat
+  std::int64_t lag_ms = 0;       ///< BackupStatus::lag_ms at that time
   Inventory inventory{};
   /// Names the primary. The objects before this heartbeat have all that it covers, which may be nothing.
   BarrierToken barrier{};

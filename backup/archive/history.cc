@@ -290,6 +290,12 @@ Versions History::versions_at(const RestorePoint& point) const {
   return all;
 }
 
+bool History::is_lasting(const RestorePoint& point) const {
+  const bool ends_interval =
+      &point != &points.back() && point.time_ms / interval_ms != (&point + 1)->time_ms / interval_ms;
+  return ends_interval || point.is_pinned || !point.name.empty() || precedes_update(*this, point);
+}
+
 bool History::is_lost(const RestorePoint& point) const {
   return std::ranges::any_of(tracks, [&point](const auto& track) {
     return version_in(track.second, point.number).state == Version::State::lost;
@@ -310,12 +316,8 @@ Needs History::needs(const std::string& name) const {
     const auto first = std::ranges::lower_bound(points, it->first, {}, &RestorePoint::number);
     if (first != points.end()) needs.since_ms.emplace(version.id, first->progress_ms);
     for (auto point = first;
-         point != points.end() && point->number < end && !needs.lasting.contains(version.id); ++point) {
-      const bool ends_interval =
-          point + 1 == points.end() || point->time_ms / interval_ms != point[1].time_ms / interval_ms;
-      if (ends_interval || point->is_pinned || !point->name.empty() || precedes_update(*this, *point))
-        needs.lasting.insert(version.id);
-    }
+         point != points.end() && point->number < end && !needs.lasting.contains(version.id); ++point)
+      if (point + 1 == points.end() || is_lasting(*point)) needs.lasting.insert(version.id);
   }
   if (needs.retention_ms == 0) return needs;
   if (const RestorePoint* const thinned = point_of_age(*this, every_interval_ms))

@@ -92,9 +92,8 @@ struct History {
   std::int64_t every_interval_ms = 0;
   /// An older version of Sluice, or Litestream, has written objects before the first point, and they remain.
   bool follows_older_backup = false;
-  /// A large upload is running, so the latest uploads are not one state: commits may lack their files (I18),
-  /// or one database may be far behind the rest.
-  bool has_unfinished_upload = false;
+  /// An upload counts only with its point. False with `sync: backup`, where an upload confirms its commits.
+  bool counts_only_points = false;
   std::uint64_t verifications = 0;
   std::int64_t verification_began_ms = 0;   ///< of the last one, by the wall clock
   std::int64_t loss_found_at_ms = 0;        ///< the progress at which a point was last found to be lost
@@ -131,6 +130,8 @@ struct History {
   /// Leaves out the names that are absent.
   Versions versions_at(const RestorePoint& point) const;
   Version version_at(const RestorePoint& point, const std::string& name) const;
+  /// True if `point`, an element of `points`, will stay for longer than a few minutes whatever follows it.
+  bool is_lasting(const RestorePoint& point) const;
   bool is_lost(const RestorePoint& point) const;
   Needs needs(const std::string& name) const;
 };
@@ -154,7 +155,8 @@ struct HistoryCache {
 
 /// Empty if the backup has none. If the latest list is damaged, it reads the one before. Errc::corrupt if
 /// that fails too.
-Result<History> read_history(ObjectStore& store, HistoryPlace* place = nullptr, HistoryCache* cache = nullptr);
+Result<History> read_history(ObjectStore& store, HistoryPlace* place = nullptr,
+                             HistoryCache* cache = nullptr);
 /// The sequence number of the latest complete list, or 0. Takes one request.
 Result<std::uint64_t> latest_history(ObjectStore& store);
 /// Writes the next complete list, and advances `place`. Errc::exists if another writer was faster.

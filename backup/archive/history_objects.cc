@@ -35,7 +35,7 @@ std::string encode_history(const History& from, std::uint64_t first) {
   to.set_interval_ms(from.interval_ms);
   to.set_every_interval_ms(from.every_interval_ms);
   to.set_follows_older_backup(from.follows_older_backup);
-  to.set_has_unfinished_upload(from.has_unfinished_upload);
+  to.set_counts_only_points(from.counts_only_points);
   to.set_busy_database(from.busy_database);
   to.set_verifications(from.verifications);
   to.set_verification_began_ms(from.verification_began_ms);
@@ -103,7 +103,7 @@ bool decode_history(std::string_view bytes, History& to) {
   to.interval_ms = from.interval_ms();
   to.every_interval_ms = from.every_interval_ms();
   to.follows_older_backup = from.follows_older_backup();
-  to.has_unfinished_upload = from.has_unfinished_upload();
+  to.counts_only_points = from.counts_only_points();
   to.busy_database = from.busy_database();
   to.verifications = from.verifications();
   to.verification_began_ms = from.verification_began_ms();

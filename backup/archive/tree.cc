@@ -234,7 +234,8 @@ Result<void> visit_continuous(ObjectStore& store, const PointObjects& all, std::
 
 /// Applies the points up to `version`, unless a snapshot between them has moved the contents.
 Result<void> continue_to_version(ObjectStore& store, std::uint64_t version, Tree& tree) {
-  if (tree.damage || tree.points == 0 || tree.generation != version >> 32 || tree.identity().value() >= version)
+  if (tree.damage || tree.points == 0 || tree.generation != version >> 32 ||
+      tree.identity().value() >= version)
     return {};
   TRY_ASSIGN(PointObjects listed, list_points(store, tree.generation, tree.first_read.last));
   std::erase_if(listed, [version](const PointObject& object) {

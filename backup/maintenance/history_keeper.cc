@@ -100,14 +100,15 @@ Result<void> HistoryKeeper::save(std::optional<FunctionRef<Result<void>(History&
   return written.has_error() && !is_current_ && written.error().code == Errc::exists ? write(edit) : written;
 }
 
-Result<void> HistoryKeeper::mark_unfinished_upload() {
-  MutexLock writing(write_mutex_);
-  if (MutexLock lock(mutex_); is_current_ && history_.has_unfinished_upload) return {};
-  const auto mark = [](History& history) {
-    history.has_unfinished_upload = true;
-    return Result<void>();
+Result<void> HistoryKeeper::announce_what_counts() {
+  const auto is_announced = [this] {
+    const MutexLock lock(mutex_);
+    return last_listed_ == 0 || history_.counts_only_points == counts_only_points_;
   };
-  return write(mark);
+  if (is_announced()) return {};
+  MutexLock writing(write_mutex_);
+  const auto nothing_else = [](History&) { return Result<void>(); };
+  return is_announced() ? Result<void>() : write(nothing_else);
 }
 
 // A primary that adds points has just uploaded, so it is the backup's writer. Any other first looks whether a
@@ -139,7 +140,7 @@ Result<void> HistoryKeeper::write(std::optional<FunctionRef<Result<void>(History
   next.every_interval_ms = policy_.level1_retention_ms;
   next.heads = heads_();
   next.busy_database = find_busy_database(next);
-  if (!has_large_upload_()) next.has_unfinished_upload = false;
+  next.counts_only_points = counts_only_points_;
   if (edit) TRY((*edit)(next));
   next.thin_out();
 

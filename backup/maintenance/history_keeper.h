@@ -14,15 +14,14 @@ namespace sluice::backup {
 /// be deleted is always what the stored list no longer needs. Thread-safe.
 class HistoryKeeper {
  public:
-  /// The references outlive it. `has_large_upload` tells whether History::has_unfinished_upload still holds.
-  /// `heads` does not block on the store.
+  /// The references outlive it. See History::counts_only_points. `heads` does not block on the store.
   HistoryKeeper(ObjectStore& remote, const Policy& policy, Clock& clock, const storage::Lineage& lineage,
-                std::function<bool()> has_large_upload, std::function<Heads()> heads)
+                bool counts_only_points, std::function<Heads()> heads)
       : remote_(remote),
         policy_(policy),
         clock_(clock),
         lineage_(lineage),
-        has_large_upload_(std::move(has_large_upload)),
+        counts_only_points_(counts_only_points),
         heads_(std::move(heads)) {}
 
   /// Must succeed before the term's first upload. `has_older_objects`: the backup is not new. Blocks.
@@ -43,8 +42,9 @@ class HistoryKeeper {
   ///   Errc::no_space     the store is full; the retention applies all the same, also one that `edit` has set
   Result<void> save(std::optional<FunctionRef<Result<void>(History&)>> edit = std::nullopt)
       EXCLUDES(write_mutex_, mutex_);
-  /// Sets History::has_unfinished_upload, until `has_large_upload` returns false during a save(). Blocks.
-  Result<void> mark_unfinished_upload() EXCLUDES(write_mutex_, mutex_);
+  /// Call before an upload. Stores History::counts_only_points if the previous term had another value. Blocks
+  /// only then.
+  Result<void> announce_what_counts() EXCLUDES(write_mutex_, mutex_);
 
   /// Calls `visit` with the list. It must not block.
   void inspect(FunctionRef<void(const History&)> visit) const EXCLUDES(mutex_);
@@ -78,7 +78,7 @@ class HistoryKeeper {
   const Policy& policy_;
   Clock& clock_;
   const storage::Lineage& lineage_;
-  const std::function<bool()> has_large_upload_;
+  const bool counts_only_points_;
   const std::function<Heads()> heads_;
 
   Mutex write_mutex_{"HistoryKeeper.write"};  ///< held during requests

@@ -1,7 +1,8 @@
 #include "backup/restore/later_commits.h"
 
+#include "backup/archive/archive.h"
 #include "backup/archive/discarded_points.h"
-#include "backup/restore/moment.h"
+#include "backup/store/listed_store.h"
 #include "backup/store/store_errors.h"
 #include "base/log.h"
 #include "base/mutex.h"
@@ -23,6 +24,39 @@ Result<Heads> read_heads(ObjectStore& store) {
 }
 
 }  // namespace
+
+Result<Uploads> compare_uploads(ObjectStore& store, const History& history, const Inventory& inventory,
+                                Tree& tree) {
+  const RestorePoint& point = *history.latest();
+  TRY(read_tree(store, kLatestTree, tree, inventory));
+  const std::uint64_t files = history.version_at(point, "").id;
+  if (tree.identity().value() > files) return Uploads::ahead;
+  bool has_lost_some = tree.damage || tree.identity().value() < files;
+
+  TRY_ASSIGN(const auto listed, ListedStore::of(store));
+  TRY_ASSIGN(const auto stored, find_archives(*listed));
+  std::set<std::string> names(stored.begin(), stored.end());
+  for (const auto& [name, track] : history.tracks) names.insert(name);
+  names.erase("");
+  for (const std::string& name : names) {
+    const Version version = history.version_at(point, name);
+    const auto track = history.tracks.find(name);
+    // The points drop a database without a deletion if it is excluded, or if a primary has lost it.
+    const bool is_dropped =
+        track != history.tracks.end() && track->second.begin()->first <= point.number && version == Version();
+    if (is_dropped || version.state == Version::State::unknown) continue;
+    const Archive archive(*listed, name, inventory);
+    TRY_ASSIGN(const Catalog catalog, archive.list());
+    if (version.has_content() &&
+        catalog.head() < std::max(Txid(version.id), archive.recorded_head().value_or(Txid(0))))
+      has_lost_some = true;
+    if (catalog.head() <= Txid(version.id)) continue;
+    if (version.has_content()) return Uploads::ahead;
+    TRY_ASSIGN(const auto head, if_intact(archive.read_point(*catalog.objects().rbegin())));
+    if (!head || !head->is_deletion()) return Uploads::ahead;
+  }
+  return has_lost_some ? Uploads::damaged : Uploads::at_point;
+}
 
 Result<RecoveredStates> keep_later_commits(ObjectStore& store, std::int64_t now_ms) {
   TRY_ASSIGN(const Heads heads, read_heads(store));

@@ -7,7 +7,10 @@ namespace sluice::backup {
 
 Moment Moment::latest(const History& history) {
   const RestorePoint* const last = history.latest();
-  return history.has_unfinished_upload && last != nullptr ? Moment(history, *last) : Moment();
+  if (last == nullptr || !history.counts_only_points || !history.damage.empty()) return {};
+  Moment moment(history, *last);
+  moment.target_of_unknown_ = Latest{};
+  return moment;
 }
 
 Result<Moment> Moment::at(const History& history, std::int64_t time_ms) {
@@ -34,6 +37,7 @@ Result<Target> Moment::target_of(const std::string& database) const {
     return make_error(Errc::not_found,
                       fmt::format("there was no database {} at {}", database, format_utc(time_ms_)));
   if (version->second.has_content()) return Target(Recorded{Txid(version->second.id)});
+  if (target_of_unknown_) return *target_of_unknown_;
   return make_error(Errc::io,
                     fmt::format("the primary could not back it up at {}; restore it alone to get its last "
                                 "state before that",

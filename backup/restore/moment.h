@@ -14,9 +14,13 @@ class Moment {
   /// The latest upload of each database and of the files.
   Moment() = default;
   Moment(const History& history, const RestorePoint& point)
-      : time_ms_(point.time_ms), versions_(history.versions_at(point)), heads_(history.heads) {}
-  /// What a restore of everything and a new node take: the last restore point while a large upload is
-  /// unfinished, and otherwise the latest uploads.
+      : time_ms_(point.time_ms),
+        number_(point.number),
+        versions_(history.versions_at(point)),
+        heads_(history.heads) {}
+  /// What a restore of everything and a new node take: the last restore point, with the latest upload of any
+  /// database that it does not know. Takes only the latest uploads if they count by themselves, or if the
+  /// list of points is damaged.
   static Moment latest(const History& history);
   /// The restore point for `time_ms`. In a backup of an older version, which has none, each database and the
   /// files have their own last upload up to that time. Errc::position if the backup begins later.
@@ -26,7 +30,8 @@ class Moment {
   bool is_latest() const { return time_ms_ == kLatestTree; }
   bool is_restore_point() const { return versions_.has_value(); }
   std::int64_t time_ms() const { return time_ms_; }
-  /// Only of a restore point.
+  /// These two are only of a restore point.
+  std::uint64_t number() const { return number_; }
   const Versions& versions() const { return versions_.value(); }
 
   /// Errc::not_found if the restore point has no such database. Errc::io if it existed, but was not backed
@@ -39,8 +44,10 @@ class Moment {
 
  private:
   std::int64_t time_ms_ = kLatestTree;
+  std::uint64_t number_ = 0;
   std::optional<Versions> versions_;
   Heads heads_;
+  std::optional<Target> target_of_unknown_;
 };
 
 /// For a restore of only this database to `time_ms`. It also gets the uploads between that time's restore

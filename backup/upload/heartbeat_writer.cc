@@ -71,10 +71,7 @@ Result<void> HeartbeatWriter::write(std::int64_t lag_ms, When when) {
   });
   std::erase_if(inherited_,
                 [&](const auto& entry) { return ends.contains(entry.first) || !is_still_held(entry.first); });
-  Heartbeat heartbeat{local_.clock().wall_ms(),
-                      policy_.heartbeat_interval_ms(),
-                      lag_ms,
-                      inherited_,
+  Heartbeat heartbeat{local_.clock().wall_ms(), policy_.heartbeat_interval_ms(), lag_ms, inherited_,
                       barrier_};
   for (const auto& [name, end] : ends)
     if (end) heartbeat.inventory[name] = *end;

@@ -73,7 +73,7 @@ std::set<std::string> PointRecorder::make_cut(FunctionRef<void(Cut&)> note_files
   }
   for (const auto& database : made_ == 0 ? local_.list() : decltype(local_.list())())
     if (!context_.policy.excluded.matches(database->name())) names.insert(database->name());
-  Cut cut{++made_};
+  Cut cut{++made_, context_.clock.now()};
   for (const std::string& name : names) {
     const auto database = local_.find(name);
     if (database == nullptr) continue;
@@ -148,6 +148,7 @@ bool PointRecorder::is_required(std::size_t index) const {
 
 void PointRecorder::merge_into_next(std::size_t index) {
   cuts_[index + 1].databases.merge(cuts_[index].databases);  // the later positions stay
+  cuts_[index + 1].since = cuts_[index].since;
   cuts_.erase(cuts_.begin() + static_cast<std::ptrdiff_t>(index));
 }
 
@@ -253,6 +254,11 @@ Needs PointRecorder::needs(const std::string& name) const {
     needs.known = std::max(needs.known, id);
   }
   return needs;
+}
+
+std::optional<MonotonicTime> PointRecorder::incomplete_since() const {
+  MutexLock lock(mutex_);
+  return cuts_.empty() ? std::nullopt : std::optional(cuts_.front().since);
 }
 
 std::pair<std::uint64_t, std::uint64_t> PointRecorder::counts() const {

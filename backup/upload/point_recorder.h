@@ -77,6 +77,8 @@ class PointRecorder {
   bool has(const std::string& name, const Version& version) const EXCLUDES(mutex_);
   /// What the cuts that are not complete yet need of `name`.
   Needs needs(const std::string& name) const EXCLUDES(mutex_);
+  /// When the oldest cut was made that is in no restore point yet; nullopt if there is none.
+  std::optional<MonotonicTime> incomplete_since() const EXCLUDES(mutex_);
   /// The number of cuts so far, and of the last one that has become a restore point.
   std::pair<std::uint64_t, std::uint64_t> counts() const EXCLUDES(mutex_);
 
@@ -89,6 +91,7 @@ class PointRecorder {
   };
   struct Cut {
     std::uint64_t number = 0;
+    MonotonicTime since{};  ///< when it was made, or the first cut that it has taken in
     std::int64_t time_ms = 0;
     Cursor manifest_end = 0;
     std::optional<std::uint64_t> files{};

@@ -14,7 +14,6 @@ namespace {
 constexpr int kMaxConflicts = 3;
 constexpr std::size_t kMaxUnreadableHeads = 16;
 constexpr std::size_t kDifferenceParallelism = 4;
-constexpr std::uint64_t kLargeUploadBytes = 16u << 20;
 
 Error continued_elsewhere(const Archive& archive) {
   return make_error(Errc::exists, "another node has continued " + archive.url());
@@ -487,15 +486,11 @@ DatabasePoint Uploader::deletion_point(const DatabaseState& state) const {
 }
 
 Result<void> Uploader::write(int level, Txid min, const DatabasePoint& point, const PageSpool& spool) const {
-  const auto write_object = [&]() -> Result<void> {
-    const auto written = archive_.write(level, min, point,
-                                        [&spool](ltx::Encoder& encoder) { return spool.write_to(encoder); });
-    // The maintainer may have merged the same snapshot.
-    const bool is_duplicate =
-        written.has_error() && written.error().code == Errc::exists && min != point.txid;
-    return written.has_value() || is_duplicate ? Result<void>() : written.error();
-  };
-  return spool.size_bytes() < kLargeUploadBytes ? write_object() : context_.write_large(write_object);
+  const auto written =
+      archive_.write(level, min, point, [&spool](ltx::Encoder& encoder) { return spool.write_to(encoder); });
+  // The maintainer may have merged the same snapshot.
+  const bool is_duplicate = written.has_error() && written.error().code == Errc::exists && min != point.txid;
+  return written.has_value() || is_duplicate ? Result<void>() : written.error();
 }
 
 // I17. A copy of the files can end after a rename that was recorded during the copy.

@@ -33,8 +33,6 @@ struct UploadContext {
   std::function<Result<void>(const std::string& database, Txid)> await_files = [](const auto&, auto) {
     return Result<void>();
   };
-  /// Runs the write of a large object, which the other uploads overtake.
-  std::function<Result<void>(FunctionRef<Result<void>()>)> write_large = [](auto write) { return write(); };
   UploadWaiters* waiters = nullptr;  ///< only with `sync: backup`
 
   /// The entry of a name in the store's Inventory, or 0.

@@ -10,6 +10,8 @@
 #include "backup/archive/pack_reader.h"
 #include "backup/archive/policy.h"
 #include "backup/archive/unknown_objects.h"
+#include "backup/restore/holding_store.h"
+#include "backup/restore/later_commits.h"
 #include "backup/restore/moment.h"
 #include "base/command_text.h"
 #include "base/timestamp.h"
@@ -84,7 +86,7 @@ class RestoreRun final : Downloads {
     return true;
   }
 
-  /// Sets history_ and moment_. The latest state does not depend on the list of restore points.
+  /// Sets history_ and moment_. The latest state is restorable without the list of restore points too.
   Result<void> choose_moment() {
     auto history = root_.has_own_objects ? backup::read_history(*root_.store) : backup::History();
     if (history.has_error() && (history.error().code != Errc::corrupt || !a_.timestamp.empty()))
@@ -215,7 +217,7 @@ class RestoreRun final : Downloads {
     TRY(moment_);
     if (source != Source::file) {
       if (source == Source::everything && !moment_->is_restore_point()) TRY(refuse_unknown_objects());
-      explain_moment();
+      TRY(settle_moment());
       TRY_ASSIGN(selection, moment_->select(*root_.store, scope_));
     }
     // I18: the files are read after the databases' points, and a running primary may go on during the
@@ -265,17 +267,17 @@ class RestoreRun final : Downloads {
     ApiClientOptions interruptible = primary.options();
     interruptible.cancelled = [this] { return is_interrupted(); };
     const std::unique_ptr<NodeApi> node = connect_node(ApiClient(std::move(interruptible)));
+    if (source != Source::everything) {
+      TRY_ASSIGN(name_, live_name(*node));
+    }
+    TRY_ASSIGN(const WantedState wanted,
+               source == Source::database ? wanted_database() : wanted_scope(source));
     // The point of a single upload would expire during a long download.
     if (source != Source::database && moment_.has_value() && moment_->is_restore_point() && !a_.is_dry_run)
       ignore_error(primary.post(fmt::format("/v1/backup/pin?url={}&timestamp={}",
                                             net::percent_encode(root_.store->url()),
                                             net::percent_encode(format_utc(moment_->time_ms())))),
                    "the download fails if the point has expired");
-    if (source != Source::everything) {
-      TRY_ASSIGN(name_, live_name(*node));
-    }
-    TRY_ASSIGN(const WantedState wanted,
-               source == Source::database ? wanted_database() : wanted_scope(source));
     // It is read now, because nothing after the switch may need the bucket.
     const auto top = tree_.entries.find("");
     const bool shows_settings = a_.mode == Mode::undo && !a_.only_counts && top != tree_.entries.end();
@@ -437,22 +439,31 @@ class RestoreRun final : Downloads {
     return backup::refuse_unknown_objects(store_, names, [](const std::string&) { return true; });
   }
 
-  /// Tells the user if several databases and files do not come from the wanted moment. Instead of the latest
-  /// uploads, it takes the last restore point if those lack files.
-  void explain_moment() {
-    if (moment_->is_latest() && backup::Moment::latest(history_).is_restore_point()) {
-      moment_ = backup::Moment::latest(history_);
-      print_error(fmt::format(
-          "a large upload has not finished, so this restores {}, the last complete "
-          "state. The backup has newer commits; to get them, restore each database by its own name",
-          format_utc(moment_->time_ms())));
-    } else if (moment_->is_restore_point()) {
+  /// Several databases and files come from one restore point, which must stay until they have arrived. After
+  /// a loss of the last objects, the latest uploads show what can be saved.
+  Result<void> settle_moment() {
+    if (const backup::Moment last = backup::Moment::latest(history_);
+        moment_->is_latest() && !last.is_latest()) {
+      TRY_ASSIGN(const backup::Uploads uploads,
+                 backup::compare_uploads(*root_.store, history_, root_.inventory, tree_));
+      if (uploads != backup::Uploads::damaged) moment_ = last;
+      if (uploads == backup::Uploads::ahead)
+        print_line(
+            "the backup has newer commits, which are in no restore point yet; to get them, restore each "
+            "database by its own name");
+    }
+    if (moment_->is_restore_point()) {
       print_line("using the restore point of " + format_utc(moment_->time_ms()));
     } else if (!moment_->is_latest()) {
       print_line(
           "the backup has no restore point of everything for that time, so each database and the files come "
           "from their own last upload before it");
     }
+    if (a_.mode != Mode::copy) return {};  // the primary pins it
+    const auto holding = std::make_shared<backup::HoldingStore>(root_.store);
+    root_.store = holding;
+    return holding->hold(history_, *moment_,
+                         [this](const std::string& name) { return scope_.contains(name); });
   }
 
   /// Returns false if some have failed, which it has reported. Sets each point to the one that it has

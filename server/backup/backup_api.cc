@@ -83,6 +83,10 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
     const std::string url = destination->status().url;
     auto outcomes = action == "verify" ? destination->verify(name, request.cancelled)
                                        : destination->sync(name, upload, request.cancelled);
+    if (const auto own = outcomes.find(name);
+        action != "verify" && !name.empty() && own != outcomes.end() && own->second.has_value())
+      if (const Result<void> counted = destination->count_uploads(request.cancelled); counted.has_error())
+        own->second = with_context("it is uploaded, but no restore point has it yet", counted.error());
     for (const auto& [database, error] : uncaptured) {
       const auto outcome = outcomes.find(database);
       if (outcome == outcomes.end() ? !backup.excludes(database) : outcome->second.has_value())

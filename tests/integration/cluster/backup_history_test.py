@@ -42,6 +42,30 @@ class HistoryCase(BackupCase):
 
 
 class Points(HistoryCase):
+    def test_flush_of_one_database_reaches_a_new_server(self):
+        node = self.backed_up(extra=["--backup-interval", "1h"])
+        self.save(node, "one")
+        self.sync(node)
+        content, _ = self.save(node, "two")
+        self.sluice("backup", "flush", "--url", node.url, "app.db")
+        self.wipe(node)
+        node.start()
+        self.assertEqual(dump(node.path("app.db")), content)
+        self.assertNotIn("later-commits", self.listing())
+
+    def test_confirmed_commits_count_at_once_after_a_change_to_sync_backup(self):
+        node = self.backed_up()
+        self.save(node, "one")
+        node.stop()
+        node.extra[-1:] = ["1h", "--sync", "backup"]
+        node.start()
+        for text in "two", "three":
+            saved = self.save(node, text)
+        self.wipe(node)
+        self.assertEqual(self.restored_all(), saved)
+        node.start()
+        self.assertEqual(dump(node.path("app.db")), saved[0])
+
     def test_named_point_copies_nothing_and_is_a_directory(self):
         node = self.backed_up(extra=[*FAST, *NO_COMPACTION])
         Path(node.path("photo")).write_bytes(os.urandom(2_000_000))

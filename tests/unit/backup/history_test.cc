@@ -6,6 +6,7 @@
 #include "backup/archive/pack_reader.h"
 #include "backup/maintenance/survey.h"
 #include "backup/maintenance/verification.h"
+#include "backup/restore/holding_store.h"
 #include "backup/restore/moment.h"
 #include "base/log.h"
 #include "tests/unit/backup/fixtures.h"
@@ -396,6 +397,34 @@ TEST_F(BackupYear, UploadOfTheBusyDatabaseIsItsOwnRestorePoint) {
   upload_without_list();
   EXPECT_TRUE(term_->keeper.unstored_since());
   EXPECT_EQ(read_history(store_)->points.back().number, last) << "that row may need the new photo";
+}
+
+TEST_F(BackupYear, ReaderHoldsTheLatestPointWhileThePrimaryRemovesIt) {
+  const auto write_for = [this](int seconds) {
+    for (int second = 0; second < seconds; ++second) {
+      clock_.advance(1000);
+      change_pages(1);
+      upload();
+      ASSERT_TRUE(term_->maintainer.run().has_value());
+    }
+  };
+  clock_.advance(Policy::kMinute - clock_.wall_ms() % Policy::kMinute);
+  write_for(40);
+  const History history = read_history(store_).value();
+  const Moment moment = Moment::latest(history);
+  const Checksum content = node_.database().pos().checksum;
+  HoldingStore holding(std::shared_ptr<ObjectStore>(&store_, [](ObjectStore*) {}));
+  ASSERT_TRUE(holding.hold(history, moment, [](const std::string&) { return true; }).has_value());
+
+  write_for(30);
+  clock_.advance(10 * Policy::kMinute);
+  write_for(1);
+  const auto restore_from = [&moment](ObjectStore& store) {
+    ChecksumTable table;
+    return replay(Archive(store, TestNode::kName), {*moment.target_of(TestNode::kName), 1}, table);
+  };
+  EXPECT_TRUE(restore_from(store_).has_error());
+  EXPECT_EQ(restore_from(holding).value().checksum, content);
 }
 
 TEST_F(BackupYear, SurveyMissesEachObjectThatTheLatestStateNeeds) {

@@ -46,7 +46,7 @@ struct SimulatedTerm {
   const RenameIndex renames{local};
   const UploadContext context{
       policy, lineage, renames, local.clock(), {local.tmp_dir(), [] { return false; }, false}, {}};
-  HistoryKeeper keeper{store, policy, local.clock(), lineage, [] { return false; }, [] { return Heads(); }};
+  HistoryKeeper keeper{store, policy, local.clock(), lineage, true, [] { return Heads(); }};
   PointRecorder recorder{local, context,
                          [this](std::int64_t time_ms, const Versions& all, const VersionRecord& application,
                                 std::uint32_t mark) { keeper.add(time_ms, all, application, mark); }};
