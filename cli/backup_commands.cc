@@ -14,6 +14,7 @@
 #include "base/command_text.h"
 #include "base/parallel.h"
 #include "base/timestamp.h"
+#include "cli/backup_list.h"
 #include "cli/client_support.h"
 #include "config/config.h"
 #include "host/cluster_table.h"
@@ -35,171 +36,6 @@ struct BackupArguments : NodeArguments {
   bool removes_expired = false;
   bool is_confirmed = false;
 };
-
-/// Consecutive restore points with the same granularity.
-struct PointRange {
-  backup::Object first;
-  backup::Object last;
-  std::size_t points = 1;
-  backup::DatabasePoint from{};
-  backup::DatabasePoint to{};
-};
-
-std::vector<PointRange> point_ranges(const backup::Catalog& catalog, bool one_per_point) {
-  std::vector<PointRange> ranges;
-  // Compaction leaves lone uploads between the merged ones, so only the last ones get a range of their own.
-  Txid merged;
-  for (const backup::Object& point : catalog.points())
-    if (point.level != 0) merged = point.max;
-  for (const backup::Object& point : catalog.restorable_points()) {
-    if (point.level == backup::kKeptLevel && !one_per_point) continue;  // describe_history() lists them
-    // A snapshot that no other object ends with follows a gap.
-    const bool continues = !one_per_point && !ranges.empty() && point.level != backup::kSnapshotLevel &&
-                           (point.max > merged) == (ranges.back().last.max > merged);
-    if (!continues) ranges.push_back({point, point, 0});
-    ranges.back().last = point;
-    ++ranges.back().points;
-  }
-  return ranges;
-}
-
-Result<std::vector<PointRange>> read_ranges(const backup::Archive& archive, const backup::Catalog& catalog,
-                                            bool one_per_point) {
-  std::vector<PointRange> ranges = point_ranges(catalog, one_per_point);
-  TRY(for_each_in_parallel(ranges.size(), [&](std::size_t i) -> Result<void> {
-    PointRange& range = ranges[i];
-    TRY_ASSIGN(range.from, archive.read_point(range.first));
-    TRY_ASSIGN(range.to, range.points == 1 ? range.from : archive.read_point(range.last));
-    return {};
-  }));
-  return ranges;
-}
-
-std::string granularity(const PointRange& range) {
-  if (range.last.level == 0) return "every upload";
-  if (range.points == 1) return range.last.level == backup::kSnapshotLevel ? "snapshot" : "compacted";
-  const double seconds = static_cast<double>(range.to.timestamp_ms - range.from.timestamp_ms) / 1000;
-  return fmt::format("compacted, {:.0f} s on average", seconds / static_cast<double>(range.points - 1));
-}
-
-boost::json::object range_json(const std::string& name, const PointRange& range) {
-  return {{"name", clean_utf8(name)},
-          {"from", format_utc(range.from.timestamp_ms)},
-          {"to", format_utc(range.to.timestamp_ms)},
-          {"first_txid", to_hex(range.from.txid.value())},
-          {"last_txid", to_hex(range.to.txid.value())},
-          {"points", range.points},
-          {"granularity", granularity(range)},
-          {"bytes", range.to.size_bytes()},
-          {"deleted", range.to.is_deletion()}};
-}
-
-/// Errc::corrupt in `damage` if the latest state cannot be restored.
-Result<std::vector<PointRange>> list_archive(const backup::Archive& archive, bool one_per_point,
-                                             Result<void>& damage) {
-  constexpr int kListings = 5;  // retention may remove a listed object
-  for (int attempt = 1;; ++attempt) {
-    TRY_ASSIGN(const backup::Catalog catalog, archive.list());
-    auto ranges = read_ranges(archive, catalog, one_per_point);
-    if (ranges.has_error() && ranges.error().code == Errc::not_found && attempt < kListings) continue;
-    const Txid head = std::max(catalog.head(), archive.recorded_head().value_or(Txid(0)));
-    if ((!catalog.empty() || archive.recorded_head()) && catalog.plan(head).empty()) {
-      if (const auto plan = backup::RestorePlanner(archive, backup::Latest{}).plan(); plan.has_error())
-        damage = plan.error();
-    }
-    return ranges;
-  }
-}
-
-/// The retention, the size of the backup, and its kept and named points.
-Result<std::string> describe_history(backup::ObjectStore& store) {
-  using enum backup::Keep;
-  TRY_ASSIGN(const backup::History history, backup::read_history(store));
-  TRY_ASSIGN(auto named, backup::list_named_points(store));
-  TRY_ASSIGN(const auto objects, store.list("", ""));
-  double bytes = 0;
-  for (const backup::ObjectInfo& object : objects) bytes += static_cast<double>(object.size);
-  std::string text = fmt::format("In the store: {} in {} objects\n", human_bytes(bytes), objects.size());
-  std::vector<backup::NamedPoint> kept;
-  for (const backup::RestorePoint& point : history.points)
-    if (!point.name.empty() || point.number < history.oldest_continuous().number)
-      (point.name.empty() ? kept : named).push_back({point.name, point.time_ms, history.is_lost(point)});
-  if (!history.points.empty()) {
-    const backup::Retention& keep = history.retention;
-    text += fmt::format("Restore points of everything: {}, continuous from {} to {}\n", history.points.size(),
-                        format_utc(history.oldest_continuous().time_ms),
-                        format_utc(history.points.back().time_ms));
-    text += keep[within] == 0 ? "Retention: for ever\n"
-                              : fmt::format(
-                                    "Retention: {}, then --keep-daily {} --keep-weekly {} "
-                                    "--keep-monthly {} --keep-yearly {}\n",
-                                    keep[within] % backup::Policy::kDay == 0
-                                        ? fmt::format("{} days", keep[within] / backup::Policy::kDay)
-                                        : fmt::format("{} s", keep[within] / 1000),
-                                    keep[daily], keep[weekly], keep[monthly], keep[yearly]);
-  }
-  return text + host::point_lines("KEPT POINT", kept) + host::point_lines("NAMED POINT", named);
-}
-
-/// The ordinary files, the last verification and the restore points of a whole backup. Empty for a part of
-/// one.
-Result<std::string> describe_files(const host::InterruptibleStore::Root& root) {
-  if (!root.has_own_objects || !root.path.empty()) return std::string();
-  backup::Tree tree;
-  TRY(backup::read_tree(*root.store, backup::kLatestTree, tree, root.inventory));
-  TRY_ASSIGN(const auto listed, backup::list_all_points(*root.store));
-  TRY_ASSIGN(const std::int64_t oldest_ms, backup::read_oldest_time(*root.store, listed));
-  TRY_ASSIGN(const std::string history, describe_history(*root.store));
-  std::size_t files = 0;
-  double bytes = 0;
-  for (const auto& [path, entry] : tree.entries) {
-    files += entry.is_file() ? 1u : 0u;
-    bytes += static_cast<double>(entry.file.size);
-  }
-  TRY_ASSIGN(const auto record, backup::if_intact(root.store->get(backup::kInternalDirectory + "verified")));
-  const Bytes verified = record.value_or(Bytes());
-  std::string text = fmt::format("\nFiles: {} of {}", files, human_bytes(bytes));
-  if (oldest_ms != 0)
-    text +=
-        fmt::format(", with changes from {} to {}", format_utc(oldest_ms), format_utc(tree.origin.time_ms));
-  if (tree.damage) text += "; DAMAGED: " + printable(tree.damage->message);
-  return text +
-         fmt::format("\nLast verified: {}\n",
-                     parse_timestamp_ms(as_text(verified)) ? as_text(verified) : "not yet") +
-         history;
-}
-
-Result<bool> list_backup(BackupArguments a) {
-  TRY_ASSIGN(const host::BackupSource source, host::find_backup_source(a, a.source, a.key_file));
-  TRY_ASSIGN(const auto store, host::InterruptibleStore::open(source));
-  TRY_ASSIGN(const auto root, store->find_root());
-  const backup::Inventory inventory = host::databases_below(root);
-  TRY_ASSIGN(const std::string files, a.as_json ? std::string() : describe_files(root));
-  const auto names = host::archives_in(**store, inventory);
-  if (files.empty() || (names.has_error() && names.error().code != Errc::not_found)) TRY(names);
-  Table table({"DATABASE", "FROM", "TO", "POINTS", "LAST TXID", "SIZE", "GRANULARITY"});
-  boost::json::array all;
-  bool intact = true;
-  for (const std::string& name : value_or(names, {}, "only a missing directory gets here")) {
-    const backup::Archive archive(**store, name, inventory);
-    const std::string shown = name.empty() ? archive.url().substr(archive.url().rfind('/') + 1) : name;
-    Result<void> damage;
-    const auto ranges = list_archive(archive, a.points, damage);
-    if (ranges.has_error() && !backup::is_object_damage(ranges.error())) return ranges.error();
-    if (ranges.has_error()) damage = ranges.error();
-    if (damage.has_error()) print_error(damage.error().message);
-    intact = intact && damage.has_value();
-    for (const PointRange& range : ranges.has_value() ? *ranges : std::vector<PointRange>()) {
-      all.push_back(range_json(shown, range));
-      table.row({printable(shown), format_utc(range.from.timestamp_ms), format_utc(range.to.timestamp_ms),
-                 std::to_string(range.points), to_hex(range.to.txid.value()),
-                 human_bytes(static_cast<double>(range.to.size_bytes())),
-                 granularity(range) + (range.to.is_deletion() ? "; then deleted" : "")});
-    }
-  }
-  std::fputs((a.as_json ? boost::json::serialize(all) + "\n" : table.render() + files).c_str(), stdout);
-  return intact;
-}
 
 /// Restores the latest state without keeping it, and prints the outcomes. False if one has failed.
 Result<bool> verify_latest(const host::InterruptibleStore& store) {
@@ -383,7 +219,10 @@ void add_backup_commands(CLI::App& app, CLI::App& repair, Command& selected) {
   list->add_flag("--points", arguments->points, "show every restore point");
   list->add_flag("--json", arguments->as_json, "print JSON");
   add_key_option(list, arguments->key_file);
-  on_selected(list, arguments, selected, list_backup);
+  on_selected(list, arguments, selected, [](BackupArguments a) -> Result<bool> {
+    TRY_ASSIGN(const host::BackupSource source, host::find_backup_source(a, a.source, a.key_file));
+    return list_backup(source, {.shows_every_point = a.points, .as_json = a.as_json});
+  });
 
   auto* verify = group->add_subcommand("verify", "Test a restore: compare its checksums and run quick_check");
   const auto verified =

@@ -7,10 +7,10 @@ import signal
 import subprocess
 import time
 
-from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute, now, retention
+from backup_case import COMPACTING, FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, now, retention
 from cases import BINARY, as_root, connect, settled_position, wait_until
 from nodes import DIE_WITH_PARENT
-from object_stores import BUCKET, Minio, SeaweedFs, program, use_credentials
+from object_stores import BUCKET, DistantStore, Minio, SeaweedFs, program, use_credentials
 from proxy import Proxy
 
 LARGE = "CREATE TABLE big(b); WITH RECURSIVE n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < {}) INSERT INTO big SELECT randomblob(1000000) FROM n"
@@ -148,6 +148,21 @@ class Seaweed(LitestreamCase):
 
 
 class Store(S3Case):
+    def test_list_makes_no_request_for_an_idle_database(self):
+        node = self.backed_up(extra=[*FAST, *NO_COMPACTION])
+        names = [f"{number}.db" for number in range(10, 40)]
+        for _ in range(2):
+            contents = {name: add_rows(node.path(name), 1) for name in names}
+            self.sync(node)
+        node.stop()
+        counted = DistantStore(self.server.port, delay=0)
+        self.port = counted.port
+        rows = self.ranges("")
+        self.assertLess(counted.counts.total(), 15)
+        self.assertEqual([(row["name"], row["granularity"]) for row in rows], [(name, "every upload") for name in names])
+        self.assertEqual(self.restored(names[0], "--timestamp", rows[0]["to"]), contents[names[0]])
+        self.assertNotEqual(self.restored(names[0], "--timestamp", rows[0]["from"]), contents[names[0]])
+
     def test_mistakes_are_logged_at_once_with_the_remedy(self):
         node = self.node("primary")
         add_rows(node.path("app.db"))
