@@ -9,6 +9,7 @@
 #include "backup/upload_queue.h"
 #include "base/log.h"
 #include "base/parallel.h"
+#include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::backup {
