@@ -214,6 +214,7 @@ void PointRecorder::reached_files(Cursor end, std::uint64_t identity) {
 void PointRecorder::finish_cuts() {
   while (!cuts_.empty()) {
     Cut& cut = cuts_.front();
+    incomplete_since_ = cut.since;
     const auto has_any = [&cut](auto test) {
       return std::ranges::any_of(cut.databases, [&](const auto& one) { return test(one.second); });
     };
@@ -231,6 +232,7 @@ void PointRecorder::finish_cuts() {
     std::erase_if(versions_, [](const auto& one) { return one.second.state == Version::State::absent; });
     cuts_.pop_front();
   }
+  incomplete_since_ = MonotonicTime::max();
 }
 
 bool PointRecorder::has(const std::string& name, const Version& version) const {
@@ -257,8 +259,8 @@ Needs PointRecorder::needs(const std::string& name) const {
 }
 
 std::optional<MonotonicTime> PointRecorder::incomplete_since() const {
-  MutexLock lock(mutex_);
-  return cuts_.empty() ? std::nullopt : std::optional(cuts_.front().since);
+  const MonotonicTime since = incomplete_since_;
+  return since != MonotonicTime::max() ? std::optional(since) : std::nullopt;
 }
 
 std::pair<std::uint64_t, std::uint64_t> PointRecorder::counts() const {

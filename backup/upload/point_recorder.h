@@ -1,5 +1,6 @@
 #pragma once
 
+#include <atomic>
 #include <deque>
 #include <functional>
 
@@ -77,8 +78,8 @@ class PointRecorder {
   bool has(const std::string& name, const Version& version) const EXCLUDES(mutex_);
   /// What the cuts that are not complete yet need of `name`.
   Needs needs(const std::string& name) const EXCLUDES(mutex_);
-  /// When the oldest cut was made that is in no restore point yet; nullopt if there is none.
-  std::optional<MonotonicTime> incomplete_since() const EXCLUDES(mutex_);
+  /// When the oldest cut was made that is in no restore point yet; nullopt if there is none. Does not block.
+  std::optional<MonotonicTime> incomplete_since() const;
   /// The number of cuts so far, and of the last one that has become a restore point.
   std::pair<std::uint64_t, std::uint64_t> counts() const EXCLUDES(mutex_);
 
@@ -128,6 +129,7 @@ class PointRecorder {
   std::optional<std::pair<Cursor, std::uint64_t>> files_ GUARDED_BY(mutex_);  ///< see reached_files()
   std::uint64_t made_ GUARDED_BY(mutex_) = 0;
   std::uint64_t completed_ GUARDED_BY(mutex_) = 0;
+  std::atomic<MonotonicTime> incomplete_since_{MonotonicTime::max()};  ///< changes under mutex_
 };
 
 }  // namespace sluice::backup
