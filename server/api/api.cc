@@ -570,7 +570,7 @@ Api::Response Api::issue_backup_barrier(const Call& call) {
   TRY(check_backup_results(uploaded.body));
   const auto destinations = node_.backup().destinations();
   if (destinations.empty()) return make_error(Errc::unavailable, "this node is changing its role; try again");
-  for (const auto& destination : destinations) TRY(destination->record_barrier(token));
+  for (const auto& destination : destinations) TRY(destination->heartbeat().record_barrier(token));
   return token_response(token);
 }
 
@@ -674,7 +674,8 @@ Api::Response Api::pin_point(const Call& call) {
   const std::optional<std::int64_t> time_ms = parse_timestamp_ms(call.request.parameter("timestamp"));
   if (!time_ms) return make_error(Errc::invalid_argument, "the parameter `timestamp` is not a time");
   for (const auto& destination : node_.backup().destinations())
-    if (destination->status().url == call.request.parameter("url")) TRY(destination->pin_point(*time_ms));
+    if (destination->status().url == call.request.parameter("url"))
+      TRY(destination->points().pin_point(*time_ms));
   return ok_response();
 }
 

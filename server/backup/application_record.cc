@@ -22,7 +22,7 @@ Result<void> ApplicationRecord::set_version(backup::VersionRecord record,
     LOG_INFO("an update of {}", update);
     capture->publish_files(storage::OpenFileRule::all);
     ignore_error(capture->capture_all(), "a database that fails reports that itself");
-    for (const auto& destination : backup_.destinations()) destination->hold_point();
+    for (const auto& destination : backup_.destinations()) destination->points().hold_point();
   }
   record.precedes_start = record.precedes_start && !has_left();
   return capture->set_root_attribute(storage::kVersionAttribute, backup::encode_version(record));

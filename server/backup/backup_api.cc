@@ -33,7 +33,7 @@ Result<net::ServerResponse> remove_point(const NodeBackup::Destinations& destina
                                          const std::string& name) {
   bool has_removed = false;
   for (const auto& destination : destinations) {
-    TRY_ASSIGN(const bool has_removed_here, destination->remove_named_point(name));
+    TRY_ASSIGN(const bool has_removed_here, destination->points().remove_named_point(name));
     has_removed = has_removed || has_removed_here;
   }
   if (!has_removed) return make_error(Errc::not_found, "there is no point named " + name);
@@ -43,9 +43,10 @@ Result<net::ServerResponse> remove_point(const NodeBackup::Destinations& destina
 Result<net::ServerResponse> shorten_retention(const NodeBackup::Destinations& destinations, bool is_dry_run) {
   boost::json::array results;
   for (const auto& destination : destinations) {
-    TRY(destination->shorten_retention(true));  // just after a start, the status has not seen the history yet
+    // Just after a start, the status has not seen the history yet.
+    TRY(destination->points().shorten_retention(true));
     if (!destination->status().points_beyond_settings) continue;
-    TRY_ASSIGN(const auto removed, destination->shorten_retention(is_dry_run));
+    TRY_ASSIGN(const auto removed, destination->points().shorten_retention(is_dry_run));
     boost::json::object result{{"url", clean_utf8(destination->status().url)}, {"points", removed.size()}};
     if (!removed.empty()) result["from"] = format_utc(removed.front().time_ms);
     if (!removed.empty()) result["to"] = format_utc(removed.back().time_ms);
@@ -81,7 +82,7 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
   bool has_uploaded_all = true;
   for (const auto& destination : destinations) {
     const std::string url = destination->status().url;
-    auto outcomes = action == "verify" ? destination->verify(name, request.cancelled)
+    auto outcomes = action == "verify" ? destination->verifier().verify(name, request.cancelled)
                                        : destination->sync(name, upload, request.cancelled);
     if (const auto own = outcomes.find(name);
         action != "verify" && !name.empty() && own != outcomes.end() && own->second.has_value())
@@ -98,7 +99,7 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
   }
   if (action == "add-point" && has_uploaded_all) {
     if (results.empty()) return make_error(Errc::not_found, "there is no database and no file to keep");
-    for (const auto& destination : destinations) TRY(destination->add_named_point(point));
+    for (const auto& destination : destinations) TRY(destination->points().add_named_point(point));
   }
   if (const std::size_t pending = backup.pending().count();
       action == "verify" && name.empty() && pending != 0)

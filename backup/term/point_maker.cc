@@ -1,12 +1,15 @@
-// The part of Destination that makes and stores restore points (docs/internals/restore-points.md).
-#include <algorithm>
+#include "backup/term/point_maker.h"
 
-#include "backup/destination.h"
+#include <algorithm>
+#include <thread>
+
+#include "backup/recovery.h"
+#include "backup/term/database_upkeep.h"
+#include "backup/term/file_backup.h"
+#include "backup/term/write_access.h"
 
 namespace sluice::backup {
 namespace {
-
-using std::chrono::milliseconds;
 
 /// While points follow each other, one request lists those of this many uploads.
 constexpr std::int64_t kPointsPerSave = 10;
@@ -58,81 +61,133 @@ BackupStatus describe_history(const History& history, const WantedRetention& wan
 
 }  // namespace
 
-void Destination::schedule_cut(Duration delay) {
-  schedule(Chore::make_cut, std::max(delay, next_cut_.load() - monotonic_now()));
+PointMaker::PointMaker(const TermParts& parts, std::function<void()> capture)
+    : p_(parts), capture_(std::move(capture)) {
+  for (const auto& [name, error] : p_.local.damaged()) recorder_.note_unknown(name);
+  for (const DeferredDatabase& database :
+       value_or(read_deferred(p_.local), {}, "the node has refused to start then"))
+    recorder_.note_unknown(database.name);
+}
+
+void PointMaker::manifest_changed() {
+  recorder_.manifest_changed();
+  // The steps of one save share an upload.
+  schedule_cut(std::chrono::milliseconds(p_.policy.upload_interval_ms));
+}
+
+Duration PointMaker::cut_delay() const {
+  const MutexLock lock(mutex_);
+  return next_cut_ - monotonic_now();
+}
+
+bool PointMaker::is_cut_due() const {
+  return cut_delay() <= Duration::zero();
+}
+
+void PointMaker::schedule_cut(Duration delay) {
+  p_.schedule(Chore::make_cut, std::max(delay, cut_delay()));
+}
+
+void PointMaker::capture() {
+  {
+    const MutexLock lock(mutex_);
+    ++captures_begun_;
+  }
+  capture_();
+  const MutexLock lock(mutex_);
+  ++captures_ended_;
+  captured_.notify_all();
 }
 
 // Capture can be busy with one large database for minutes, which must not stop the uploads of the others.
-void Destination::capture_recent_commits() {
-  constexpr auto kLongestWait = milliseconds(100);
+void PointMaker::capture_recent_commits() {
+  constexpr auto kLongestWait = std::chrono::milliseconds(100);
   if (!capture_) return;
-  const std::uint64_t wanted = captures_begun_ + 1;
-  schedule(Chore::capture, Duration::zero());
-  for (const MonotonicTime until = deadline_in(kLongestWait);
-       captures_ended_ < wanted && monotonic_now() < until;)
-    std::this_thread::sleep_for(milliseconds(1));
+  const std::uint64_t wanted = [this] {
+    const MutexLock lock(mutex_);
+    return captures_begun_ + 1;
+  }();
+  p_.schedule(Chore::capture, Duration::zero());
+  const MonotonicTime until = deadline_in(kLongestWait);
+  const MutexLock lock(mutex_);
+  while (captures_ended_ < wanted && captured_.wait_until(mutex_, until)) {
+  }
+}
+
+void PointMaker::save_points() {
+  if (history_.has_unsaved_points()) p_.schedule(Chore::save_history, Duration::zero());
+}
+
+// An excluded database counts as uploaded at every TXID, because a rename of it waits for its source too.
+void PointMaker::changed(const std::string& name) {
+  if (p_.policy.excluded.matches(name)) {
+    if (p_.waiters != nullptr) p_.waiters->uploaded(name, Txid(UINT64_MAX));
+    return;
+  }
+  p_.uploads.changed(name);
+  recorder_.changed(name);
+  schedule_cut(Duration::zero());
 }
 
 // A cut becomes a restore point only if an upload of the files has read the manifest at that moment. While
 // such an upload is running or failing, cuts only let the databases go on.
-void Destination::make_cut() {
-  if (monotonic_now() < next_cut_.load()) return schedule_cut(Duration::zero());
+void PointMaker::make_cut() {
+  if (!is_cut_due()) return schedule_cut(Duration::zero());
   // Before has_changes(), because a database's new mode or owner counts as a change only after this call.
-  note_entries();
+  p_.files.note_entries();
   if (!recorder_.has_changes()) return;
   capture_recent_commits();
-  const bool has_new_files = local_.manifest().end() != tree_.uploaded_end();
-  const bool was_idle = has_new_files && is_tree_idle_.exchange(false);
-  if (has_new_files) schedule(Chore::save_tree, Duration::zero());
-  was_idle ? schedule_cut(milliseconds(policy_.upload_interval_ms)) : cut(std::nullopt);
+  const bool has_new_files = p_.local.manifest().end() != p_.files.uploader().uploaded_end();
+  const bool was_idle = has_new_files && p_.files.reserve();
+  if (has_new_files) p_.schedule(Chore::save_tree, Duration::zero());
+  was_idle ? schedule_cut(std::chrono::milliseconds(p_.policy.upload_interval_ms)) : cut(std::nullopt);
 }
 
-void Destination::cut(std::optional<FunctionRef<storage::Manifest::Cursor()>> read_files) {
-  const bool sends_files =
-      read_files && local_.manifest().files_end() > tree_.uploaded_end() && tree_.uploaded_end() != 0;
-  next_cut_ = deadline_in(milliseconds(sends_files && waiters_ == nullptr ? policy_.interval_with_files_ms()
-                                                                          : policy_.upload_interval_ms));
-  const auto read = [&] { return read_end_ = (*read_files)(); };
-  for (const std::string& name : recorder_.cut(
-           read_files ? std::optional<FunctionRef<storage::Manifest::Cursor()>>(read) : std::nullopt))
-    uploads_.cut_made(name);
+void PointMaker::cut(std::optional<FunctionRef<storage::Manifest::Cursor()>> read_files) {
+  const bool sends_files = read_files &&
+                           p_.local.manifest().files_end() > p_.files.uploader().uploaded_end() &&
+                           p_.files.uploader().uploaded_end() != 0;
+  {
+    const MutexLock lock(mutex_);
+    next_cut_ = deadline_in(std::chrono::milliseconds(sends_files && p_.waiters == nullptr
+                                                          ? p_.policy.interval_with_files_ms()
+                                                          : p_.policy.upload_interval_ms));
+  }
+  for (const std::string& name : recorder_.cut(read_files)) p_.uploads.cut_made(name);
   if (recorder_.has_changes()) schedule_cut(Duration::zero());
 }
 
-void Destination::hold_point() {
-  note_entries();
-  for (const std::string& name : recorder_.hold_cut()) uploads_.cut_made(name);
-  schedule(Chore::save_tree, Duration::zero());
+void PointMaker::hold_point() {
+  p_.files.note_entries();
+  for (const std::string& name : recorder_.hold_cut()) p_.uploads.cut_made(name);
+  p_.schedule(Chore::save_tree, Duration::zero());
 }
 
-Result<void> Destination::store_settings(const std::string& key, ByteView content) {
-  TRY(prepare());
-  return remote_->put(key, content, 0, IfExists::replace);
-}
-
-void Destination::add_point(std::int64_t time_ms, const Versions& all, const VersionRecord& application,
-                            std::uint32_t mark) {
+void PointMaker::add_point(std::int64_t time_ms, const Versions& all, const VersionRecord& application,
+                           std::uint32_t mark) {
   history_.add(time_ms, all, application, mark);
   schedule_points();
 }
 
 // A point that its own upload has stored can wait for later ones. With waiters, each upload counts by itself.
-void Destination::schedule_points() {
-  const bool is_urgent = waiters_ == nullptr && history_.unstored_since();
-  if (history_.has_unsaved_points())
-    schedule(Chore::save_points, is_urgent ? Duration::zero() : next_history_.load() - monotonic_now());
+void PointMaker::schedule_points() {
+  const bool is_urgent = p_.waiters == nullptr && history_.unstored_since();
+  if (!history_.has_unsaved_points()) return;
+  const Duration delay = [this] {
+    const MutexLock lock(mutex_);
+    return next_history_ - monotonic_now();
+  }();
+  p_.schedule(Chore::save_points, is_urgent ? Duration::zero() : delay);
 }
 
-/// Waits for a restore point with everything so far, stores it, and returns its time. Gives up if an upload
-/// fails that is not among the `refused` ones.
-Result<std::int64_t> Destination::store_point(const UploadRequest& request, const Cancelled& cancelled,
-                                              const std::set<std::string>& refused) {
-  constexpr auto kPoll = milliseconds(2);
-  // save_tree() has just made a cut. If that is dropped, the changes that caused it lead to another one.
+Result<std::int64_t> PointMaker::store_point(const UploadRequest& request, const Cancelled& cancelled,
+                                             const std::set<std::string>& refused) {
+  constexpr auto kPoll = std::chrono::milliseconds(2);
+  // If the last cut is dropped, the changes that caused it lead to another one.
   for (const std::uint64_t wanted = recorder_.counts().first; recorder_.counts().second < wanted;) {
-    if (cancelled_ || cancelled()) return make_error(Errc::cancelled, "the upload has not finished");
-    const BackupStatus now = board_.status();
-    for (const std::string& name : board_.failing(StatusBoard::Work::upload))
+    if (p_.cancelled || cancelled()) return make_error(Errc::cancelled, "the upload has not finished");
+    const BackupStatus now = p_.board.status();
+    for (const std::string& name : p_.board.failing(StatusBoard::Work::upload))
       if (const auto failure = now.failing.find(name);
           failure != now.failing.end() && !refused.contains(name))
         return make_error(Errc::unavailable, failure->second);
@@ -152,82 +207,54 @@ Result<std::int64_t> Destination::store_point(const UploadRequest& request, cons
   return time_ms;
 }
 
-// A point has all databases and files. It has a database as unknown if the store keeps refusing it.
-Result<void> Destination::count_uploads(const Cancelled& cancelled) {
-  if (waiters_ != nullptr) return {};
-  std::set<std::string> refused;
-  for (const auto& [name, outcome] : upload_now("", {}, cancelled)) {
-    if (outcome.has_value()) continue;
-    if (name.empty() || is_outage(outcome.error())) return outcome.error();
-    refused.insert(name);
-  }
-  TRY(store_point({}, cancelled, refused));
-  return {};
-}
-
-BarrierToken Destination::start_of_term() const {
-  return {{lineage_->number().value(), 0}, lineage_->current()->id};
-}
-
-Result<void> Destination::record_barrier(const BarrierToken& token) {
-  if (!token.has_same_primary(start_of_term()))
-    return make_error(Errc::unavailable, "this node has changed its role meanwhile; try again");
-  heartbeats_.set_barrier(token);
-  // A node that has only recovered the backup leaves it alone, so its followers learn of no token.
-  const Result<void> written = write_heartbeat(HeartbeatWriter::When::always);
-  return written.has_error() && written.error().code == Errc::busy && !has_own_uploads() ? Result<void>()
-                                                                                         : written;
-}
-
-/// False for a node that has recovered the backup and not changed it. Its former owner can still return to
-/// it.
-bool Destination::has_own_uploads() const {
-  return (tree_.uploaded_identity() != 0 && !tree_.has_foreign_head()) ||
-         std::ranges::any_of(uploads_.heads(), [this](const auto& head) {
-           return head.second.origin && head.second.origin->cluster == lineage_->cluster;
+bool PointMaker::has_own_uploads() const {
+  return (p_.files.uploader().uploaded_identity() != 0 && !p_.files.uploader().has_foreign_head()) ||
+         std::ranges::any_of(p_.uploads.heads(), [this](const auto& head) {
+           return head.second.origin && head.second.origin->cluster == p_.lineage.cluster;
          });
 }
 
-/// How often an idle primary stores its progress.
-std::int64_t Destination::progress_interval_ms() const {
+std::int64_t PointMaker::progress_interval_ms() const {
   std::int64_t retention_ms = 0;
   history_.inspect(
       [&retention_ms](const History& history) { retention_ms = history.retention[Keep::within]; });
   return std::min(retention_ms != 0 ? retention_ms / 4 + 1 : INT64_MAX, 60 * Policy::kMinute);
 }
 
-Result<void> Destination::save_history() {
+Result<void> PointMaker::save_history() {
   if (!has_own_uploads()) return {};
   const bool has_points = history_.has_unsaved_points();
-  if (has_points)
-    next_history_ =
-        deadline_in(milliseconds(std::min(kPointsPerSave * policy_.upload_interval_ms, Policy::kMinute)));
+  if (has_points) {
+    const MutexLock lock(mutex_);
+    next_history_ = deadline_in(
+        std::chrono::milliseconds(std::min(kPointsPerSave * p_.policy.upload_interval_ms, Policy::kMinute)));
+  }
   TRY(note_saved(history_.save()));
   // Only a later save lets the points between two intervals go.
   if (has_points)
-    schedule(Chore::save_history,
-             milliseconds(policy_.level0_retention_ms + policy_.compaction_intervals_ms[0]));
+    p_.schedule(Chore::save_history, std::chrono::milliseconds(p_.policy.level0_retention_ms +
+                                                               p_.policy.compaction_intervals_ms[0]));
   schedule_points();
   return {};
 }
 
-Result<void> Destination::edit_history(FunctionRef<Result<void>(History&)> edit) {
-  TRY(prepare());
+Result<void> PointMaker::edit_history(FunctionRef<Result<void>(History&)> edit) {
+  TRY(p_.access.prepare());
   return note_saved(history_.save(edit));
 }
 
 /// Returns `saved`. A full store needs its maintenance too.
-Result<void> Destination::note_saved(Result<void> saved) {
+Result<void> PointMaker::note_saved(Result<void> saved) {
   if (saved.has_value() || saved.error().code == Errc::no_space) history_saved();
   return saved;
 }
 
-/// Updates the status, and schedules the maintenance of whatever the points no longer need.
-void Destination::history_saved() {
+void PointMaker::history_saved() {
   std::vector<std::string> due;
   history_.inspect([&](const History& history) {
-    MutexLock lock(offer_mutex_);
-    offer_ = describe_history(history, policy_.retention);
+    BackupStatus offer = describe_history(history, p_.policy.retention);
+    const MutexLock lock(mutex_);
+    offer_ = std::move(offer);
     if (history.points.empty() || history.retention[Keep::within] == 0) return;
     const RestorePoint& oldest = history.oldest_continuous();
     if (history.progress_ms - oldest.progress_ms < history.retention[Keep::within]) return;
@@ -238,14 +265,14 @@ void Destination::history_saved() {
       if (std::exchange(expired_[name], now) != now) due.push_back(name);
     }
   });
-  const auto delay = milliseconds(progress_interval_ms());
+  const auto delay = std::chrono::milliseconds(progress_interval_ms());
   for (const std::string& name : due)
-    name.empty() ? schedule_tree_expiry() : maintenance_.schedule(name, deadline_in(delay / 4));
-  schedule(Chore::save_history, delay);
+    name.empty() ? p_.files.schedule_tree_expiry() : p_.upkeep.schedule(name, delay / 4);
+  p_.schedule(Chore::save_history, delay);
 }
 
 // The cuts come first, because one of them may just be becoming a restore point.
-Needs Destination::needs_of(const std::string& name, std::uint64_t deletion) {
+Needs PointMaker::needs_of(const std::string& name, std::uint64_t deletion) {
   Needs pending = recorder_.needs(name);
   Needs needs = history_.needs(name, deletion);
   needs.points.merge(pending.points);
@@ -254,8 +281,8 @@ Needs Destination::needs_of(const std::string& name, std::uint64_t deletion) {
   return needs;
 }
 
-Result<void> Destination::add_named_point(const std::string& name) {
-  const std::vector<NamedPoint> copies = board_.status().named_points;
+Result<void> PointMaker::add_named_point(const std::string& name) {
+  const std::vector<NamedPoint> copies = p_.board.status().named_points;
   return edit_history([&](History& history) -> Result<void> {
     if (history.find(name) != nullptr || std::ranges::count(copies, name, &NamedPoint::name) != 0)
       return make_error(Errc::exists, "the point " + name +
@@ -268,12 +295,12 @@ Result<void> Destination::add_named_point(const std::string& name) {
         return make_error(Errc::unavailable, database +
                                                  " is still being restored, or cannot be backed up, so the "
                                                  "point would lack it; see `sluice status`");
-    history.add({.time_ms = local_.clock().wall_ms(), .name = name}, all);
+    history.add({.time_ms = p_.local.clock().wall_ms(), .name = name}, all);
     return {};
   });
 }
 
-Result<void> Destination::pin_point(std::int64_t time_ms) {
+Result<void> PointMaker::pin_point(std::int64_t time_ms) {
   return edit_history([time_ms](History& history) -> Result<void> {
     if (!std::ranges::contains(history.points, time_ms, &RestorePoint::time_ms))
       return make_error(Errc::not_found, "the restore point of " + format_utc(time_ms) + " has expired");
@@ -282,7 +309,7 @@ Result<void> Destination::pin_point(std::int64_t time_ms) {
   });
 }
 
-Result<bool> Destination::remove_named_point(const std::string& name) {
+Result<bool> PointMaker::remove_named_point(const std::string& name) {
   bool has_removed = false;
   TRY(edit_history([&](History& history) {
     for (RestorePoint& point : history.points)
@@ -290,22 +317,45 @@ Result<bool> Destination::remove_named_point(const std::string& name) {
     return Result<void>();
   }));
   if (has_removed) return true;
-  TRY_ASSIGN(has_removed, backup::remove_named_point(*remote_, name));
+  TRY_ASSIGN(has_removed, backup::remove_named_point(p_.remote, name));
   TRY(read_copied_points());
   return has_removed;
 }
 
-Result<std::vector<RestorePoint>> Destination::shorten_retention(bool is_dry_run) {
+Result<std::vector<RestorePoint>> PointMaker::shorten_retention(bool is_dry_run) {
   std::vector<RestorePoint> removed;
   const auto shorten = [&](History& history) {
-    removed = apply_retention(history, adopt_retention(history.retention, policy_.retention, true));
+    removed = apply_retention(history, adopt_retention(history.retention, p_.policy.retention, true));
     return Result<void>();
   };
-  TRY(prepare());
+  TRY(p_.access.prepare());
   History copy;
   history_.inspect([&copy](const History& history) { copy = history; });
   TRY(is_dry_run ? shorten(copy) : edit_history(shorten));
   return removed;
+}
+
+Result<void> PointMaker::read_copied_points() {
+  TRY_ASSIGN(auto points, list_named_points(p_.remote));
+  p_.board.set_named_points(std::move(points));
+  return {};
+}
+
+void PointMaker::add_to(BackupStatus& status) const {
+  // An upload counts once its point is stored.
+  for (const auto since : {recorder_.incomplete_since(), history_.unstored_since()})
+    if (since && p_.waiters == nullptr && has_own_uploads())
+      status.lag_ms =
+          std::max(status.lag_ms, 1 + (p_.local.clock().now() - *since) / std::chrono::milliseconds(1));
+  const MutexLock lock(mutex_);
+  status.restorable_from_ms = offer_.restorable_from_ms;
+  status.named_points.insert(status.named_points.end(), offer_.named_points.begin(),
+                             offer_.named_points.end());
+  status.kept_points = offer_.kept_points;
+  status.updates = offer_.updates;
+  status.stored_bytes = offer_.stored_bytes;
+  status.lost_points = offer_.lost_points;
+  status.points_beyond_settings = offer_.points_beyond_settings;
 }
 
 }  // namespace sluice::backup
