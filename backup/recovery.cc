@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <ranges>
-#include <sstream>
 
 #include "backup/archive/heartbeat.h"
 #include "backup/archive/recovered_states.h"
@@ -32,14 +31,6 @@ constexpr std::size_t kRequestsForEachOfMany = 2;
 constexpr std::size_t kManyDatabases = 64;
 constexpr std::uint64_t kManyBytes = 64u << 20;
 
-std::string staging_dir(const storage::Store& local) {
-  return local.data_dir() + "/restore";
-}
-
-std::string deferred_list_path(const storage::Store& local) {
-  return staging_dir(local) + "/deferred";
-}
-
 std::vector<std::unique_ptr<Ownership>> ownerships_of(
     const std::vector<std::unique_ptr<ObjectStore>>& remotes, const storage::Store& local,
     const Claimant& claimant) {
@@ -54,23 +45,6 @@ std::vector<std::unique_ptr<Ownership>> ownerships_of(
 
 std::string staged_path(const storage::Store& local, const std::string& name) {
   return staging_dir(local) + "/" + storage::escape_name(name) + ".partial";
-}
-
-Result<std::vector<DeferredDatabase>> read_deferred(const storage::Store& local) {
-  std::vector<DeferredDatabase> databases;
-  const auto text = read_file(local.fs(), deferred_list_path(local), storage::kMaxManifestBytes);
-  if (text.has_error())
-    return text.error().code == Errc::not_found ? Result<std::vector<DeferredDatabase>>(databases)
-                                                : text.error();
-  std::istringstream fields{std::string(as_text(*text))};
-  for (DeferredDatabase one; fields >> one.name >> one.url >> one.size >> one.modified_ms >> one.txid;
-       databases.push_back(one)) {
-    TRY_ASSIGN(one.name, net::percent_decode(one.name));
-    TRY_ASSIGN(one.url, net::percent_decode(one.url));
-  }
-  if (fields.eof()) return databases;
-  return make_error(Errc::corrupt,
-                    deferred_list_path(local) + " is damaged; start again with an empty data directory");
 }
 
 Result<Replayed> download_latest(const storage::Store& local, const std::string& name,

@@ -9,6 +9,7 @@
 
 #include "backup/archive/recovered_states.h"
 #include "backup/owner/ownership.h"
+#include "backup/restore/deferred.h"
 #include "backup/restore/holding_store.h"
 #include "backup/restore/moment.h"
 #include "backup/restore/replay.h"
@@ -19,17 +20,6 @@
 #include "storage/tree/placement.h"
 
 namespace sluice::backup {
-
-/// A database that a node downloads while it serves (decision 0035).
-struct DeferredDatabase {
-  std::string name;
-  std::string url;  ///< of the store with its latest state
-  std::uint64_t size = 0;
-  std::int64_t modified_ms = 0;
-  std::uint64_t txid = 0;  ///< of that state
-};
-/// The list that Recovery::install() has left in DATA/restore; empty if there is none.
-Result<std::vector<DeferredDatabase>> read_deferred(const storage::Store& local);
 
 /// The file in DATA/restore that receives the database `name`.
 std::string staged_path(const storage::Store& local, const std::string& name);

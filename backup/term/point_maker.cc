@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <thread>
 
-#include "backup/recovery.h"
+#include "backup/restore/deferred.h"
 #include "backup/term/database_upkeep.h"
 #include "backup/term/file_backup.h"
 #include "backup/term/write_access.h"

@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "backup/recovery.h"
+#include "backup/restore/deferred.h"
 #include "backup/term/absent_databases.h"
 #include "backup/term/database_upkeep.h"
 #include "backup/term/file_backup.h"
