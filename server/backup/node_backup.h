@@ -5,9 +5,9 @@
 #include <vector>
 
 #include "backup/catch_up.h"
-#include "backup/destination.h"
 #include "backup/follower.h"
 #include "backup/recovery.h"
+#include "backup/term/destination.h"
 #include "base/scheduler.h"
 #include "config/backup_config.h"
 #include "config/sync_policy.h"

@@ -1,5 +1,5 @@
 // A primary continues the backup of its cluster after a recovery or a failover.
-#include "backup/destination.h"
+#include "backup/term/destination.h"
 
 #include <gmock/gmock.h>
 

@@ -1,4 +1,4 @@
-#include "backup/destination.h"
+#include "backup/term/destination.h"
 
 #include <algorithm>
 #include <thread>
