@@ -100,6 +100,7 @@ Result<void> FileBackup::save_tree(const UploadRequest& request, Outcomes* outco
     return outcomes != nullptr && has_files ? head.error() : Result<void>();
   }
   if (head.has_error() && head.error().code == Errc::no_space) schedule_tree_expiry();
+  if (head.has_error()) retry_after(head.error());  // whoever has called, its cut waits for an upload
   TRY(head);
   files_uploaded();
   if (p_.waiters != nullptr) {
@@ -118,11 +119,12 @@ void FileBackup::save_changes() {
   if (done.has_error()) note_outcome(done);
   if (done.has_value()) done = save_tree({}, nullptr);
   p_.board.report(StatusBoard::Work::upload, "", done);
-  if (done.has_value()) return;
-  const bool is_awaited = p_.waiters != nullptr && is_outage(done.error());
-  p_.schedule(Chore::save_tree, is_awaited                      ? retry_delay(done.error(), 0)
-                                : done.error().code == Errc::io ? Duration(kRepairPause)
-                                                                : Duration(kChoreRetry));
+  if (done.has_error()) retry_after(done.error());
+}
+
+void FileBackup::retry_after(const Error& error) const {
+  const Duration pause = error.code == Errc::io ? Duration(kRepairPause) : Duration(kChoreRetry);
+  p_.schedule(Chore::save_tree, p_.waiters != nullptr && is_outage(error) ? retry_delay(error, 0) : pause);
 }
 
 void FileBackup::note_outcome(const Result<void>& outcome) {

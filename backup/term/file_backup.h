@@ -47,6 +47,7 @@ class FileBackup {
  private:
   /// Ends an upload, and wakes await_files().
   void note_outcome(const Result<void>& outcome) EXCLUDES(mutex_);
+  void retry_after(const Error& error) const;
   void note_entry(const std::string& path, storage::EntryType type) REQUIRES(mutex_);
   Result<void> await_attributes() EXCLUDES(mutex_);
   Duration tree_delay() const;
