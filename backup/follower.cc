@@ -297,7 +297,7 @@ Result<Follower::Changes> Follower::find_changes(const Heads& heads) {
     return {};
   }));
   for (std::size_t i = 0; i < behind.size(); ++i)
-    if (found[i]) changes.emplace(behind[i].first, std::move(*found[i]));
+    if (std::optional<Change>& change = found[i]) changes.emplace(behind[i].first, std::move(*change));
   return changes;
 }
 
@@ -437,7 +437,7 @@ Result<void> Follower::install_all(Changes& changes, bool with_content) {
   for (std::size_t i = 0; i < due.size(); ++i) {
     const auto& [name, change] = *due[i];
     installed_.erase(name);
-    if (outcomes[i].has_value() && with_content) installed_[name] = change.point->txid;
+    if (outcomes[i].has_value() && change.point) installed_[name] = change.point->txid;
     changes.erase(changes.find(name));
   }
   return done;

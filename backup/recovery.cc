@@ -271,8 +271,9 @@ Result<void> Recovery::choose_moment() {
   auto history = read_history(*restore_from_);
   if (history.has_error() && !restore_time_ms_ && is_object_damage(history.error())) history = History();
   TRY(history);
-  const Result<Moment> moment =
-      restore_time_ms_ ? Moment::at(*history, *restore_time_ms_) : Moment::latest(*history);
+  const Result<Moment> moment = restore_time_ms_
+                                    ? Moment::at(*history, *restore_time_ms_)
+                                    : Moment::latest(*history, inventories_.at(restore_from_.get()));
   if (moment.has_error()) return with_context("correct --restore-timestamp", moment.error());
   set_moment(*moment);
   if (!moment_.is_latest())
@@ -288,7 +289,7 @@ Result<void> Recovery::choose_latest_state() {
   for (ObjectStore* const store : stores_) {
     TRY_ASSIGN(const std::optional<History> history, if_intact(read_history(*store)));
     if (!history || history->latest() == nullptr) continue;
-    const Moment last = Moment::latest(*history);
+    const Moment last = Moment::latest(*history, inventories_.at(store));
     if (newest.second == nullptr || last.time_ms() > newest.first.time_ms()) newest = {last, store};
     if (last.is_latest()) continue;
     Tree tree;

@@ -5,11 +5,15 @@
 
 namespace sluice::backup {
 
-Moment Moment::latest(const History& history) {
+Moment Moment::latest(const History& history, const Inventory& inventory) {
   const RestorePoint* const last = history.latest();
   if (last == nullptr || !history.counts_only_points || !history.damage.empty()) return {};
   Moment moment(history, *last);
   moment.target_of_unknown_ = Latest{};
+  Versions& versions = moment.versions_.emplace(history.versions_at(*last));
+  // A restore must not succeed without a database that the store keeps refusing.
+  for (const auto& [name, end] : inventory)
+    if (!name.empty() && end == kNotUploaded) versions.try_emplace(name, 0, Version::State::unknown);
   return moment;
 }
 

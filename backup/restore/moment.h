@@ -21,7 +21,7 @@ class Moment {
   /// What a restore of everything and a new node take: the last restore point, with the latest upload of any
   /// database that it does not know. Takes only the latest uploads if they count by themselves, or if the
   /// list of points is damaged.
-  static Moment latest(const History& history);
+  static Moment latest(const History& history, const Inventory& inventory);
   /// The restore point for `time_ms`. In a backup of an older version, which has none, each database and the
   /// files have their own last upload up to that time. Errc::position if the backup begins later.
   /// Errc::corrupt if the list of points is damaged, and may have lost that one.

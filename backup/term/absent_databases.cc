@@ -16,7 +16,7 @@ Result<DatabasePoint> repeat_point(const Archive& archive, DatabasePoint previou
                                    std::int64_t time_ms) {
   previous.txid = previous.txid.next();
   previous.timestamp_ms = time_ms;
-  previous.origin->kind = kind;
+  if (previous.origin) previous.origin->kind = kind;
   TRY(archive.write(0, previous.txid, previous, [](ltx::Encoder&) { return Result<void>(); }));
   return previous;
 }
@@ -148,7 +148,7 @@ Result<std::optional<DatabasePoint>> AbsentDatabases::delete_if_lost(const std::
                       "uploaded; see `sluice status`");
   // See DatabasePoint::is_loss(). This TXID also keeps a candidate from applying the deletion to its own
   // copy.
-  head.origin->log_txid = Txid(1);
+  head.origin.emplace(origin).log_txid = Txid(1);
   const std::int64_t time_ms = std::max(p_.local.clock().wall_ms(), head.timestamp_ms + 1);
   TRY_ASSIGN(head, repeat_point(archive, head, PointKind::deletion, time_ms));
   CHECK(head.is_loss());

@@ -442,7 +442,7 @@ class RestoreRun final : Downloads {
   /// Several databases and files come from one restore point, which must stay until they have arrived. After
   /// a loss of the last objects, the latest uploads show what can be saved.
   Result<void> settle_moment() {
-    if (const backup::Moment last = backup::Moment::latest(history_);
+    if (const backup::Moment last = backup::Moment::latest(history_, root_.inventory);
         moment_->is_latest() && !last.is_latest()) {
       TRY_ASSIGN(const backup::Uploads uploads,
                  backup::compare_uploads(*root_.store, history_, root_.inventory, tree_));

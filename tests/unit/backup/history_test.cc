@@ -411,7 +411,7 @@ TEST_F(BackupYear, ReaderHoldsTheLatestPointWhileThePrimaryRemovesIt) {
   clock_.advance(Policy::kMinute - clock_.wall_ms() % Policy::kMinute);
   write_for(40);
   const History history = read_history(store_).value();
-  const Moment moment = Moment::latest(history);
+  const Moment moment = Moment::latest(history, {});
   const Checksum content = node_.database().pos().checksum;
   HoldingStore holding(std::shared_ptr<ObjectStore>(&store_, [](ObjectStore*) {}));
   ASSERT_TRUE(holding.hold(history, moment, [](const std::string&) { return true; }).has_value());
