@@ -65,7 +65,19 @@ void UploadQueue::changed(const std::string& name) {
   if (entry.begun == entry.ended) scheduler_.schedule(name, std::max(*entry.waiting_since, entry.not_before));
 }
 
+bool UploadQueue::is_left_out(const std::string& name) const {
+  const MutexLock lock(mutex_);
+  const auto entry = entries_.find(name);
+  return entry != entries_.end() && entry->second.own_failures >= kFailuresOfOneDatabase;
+}
+
+void UploadQueue::leave_out(const std::string& name) {
+  for (const PointRecorder::Stop& stop : recorder_.stops(name))
+    recorder_.reached(name, stop, Version{0, Version::State::unknown});
+}
+
 void UploadQueue::cut_made(const std::string& name) {
+  if (is_left_out(name)) leave_out(name);  // its next attempt can be minutes away
   MutexLock lock(mutex_);
   Entry& entry = entries_[name];
   const MonotonicTime since = std::exchange(entry.uncut_since, std::nullopt).value_or(monotonic_now());
@@ -147,9 +159,7 @@ void UploadQueue::run(const std::string& name) {
   const bool is_own_failure = done.has_error() && !is_outage(done.error()) && !lacks_space(done) &&
                               (is_refusal(done.error()) || hooks_.takes_writes());
   own_failures = is_own_failure ? own_failures + 1 : 0;
-  if (own_failures >= kFailuresOfOneDatabase)
-    for (const PointRecorder::Stop& stop : recorder_.stops(name))
-      recorder_.reached(name, stop, Version{0, Version::State::unknown});
+  if (own_failures >= kFailuresOfOneDatabase) leave_out(name);
   std::optional<DatabasePoint> head;
   bool was_active = false;
   bool is_behind = false;

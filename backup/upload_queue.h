@@ -61,6 +61,8 @@ class UploadQueue {
   /// True if the last upload has succeeded, or has failed only for lack of space, which expiry can free.
   bool allows_maintenance(const std::string& name) const EXCLUDES(mutex_);
   bool has_succeeded(const std::string& name) const EXCLUDES(mutex_);
+  /// True if its uploads keep failing while the store works, so that the restore points go on without it.
+  bool is_left_out(const std::string& name) const EXCLUDES(mutex_);
 
   /// The latest restore point as of the last successful upload: of `name`, and of all databases that have
   /// one.
@@ -94,6 +96,7 @@ class UploadQueue {
   };
   void run(const std::string& name) EXCLUDES(mutex_);
   Result<void> upload_cuts(const std::string& name, UploadRequest& request) EXCLUDES(mutex_);
+  void leave_out(const std::string& name) EXCLUDES(mutex_);
   Entry& entry_of(const std::string& name) EXCLUDES(mutex_);
   /// `sources` are the databases whose uploads wait for this one on the calling thread. Without `attributes`,
   /// it uses the present ones.

@@ -120,6 +120,23 @@ Outcomes upload_now(const TermParts& parts, const std::string& name, const Uploa
   return outcomes;
 }
 
+/// Fails with the first of `outcomes` for which the point would have to wait.
+Result<std::int64_t> store_point_after(const TermParts& parts, const Outcomes& outcomes,
+                                       const UploadRequest& request, const Cancelled& cancelled) {
+  std::set<std::string> left_out;
+  for (const auto& [name, outcome] : outcomes) {
+    if (outcome.has_value()) continue;
+    if (is_outage(outcome.error()) || (!name.empty() && !parts.uploads.is_left_out(name)))
+      return outcome.error();
+    if (name.empty()) {  // the point has the former state of a file that this node cannot read
+      const Result<void> skipped = parts.files.uploader().skipped();
+      if (skipped.has_value() || skipped.error().message != outcome.error().message) return outcome.error();
+    }
+    left_out.insert(name);
+  }
+  return parts.points.store_point(left_out.empty() ? request : UploadRequest(), cancelled, left_out);
+}
+
 }  // namespace
 
 Outcomes flush(const TermParts& parts, const std::string& name, const UploadRequest& request,
@@ -130,12 +147,14 @@ Outcomes flush(const TermParts& parts, const std::string& name, const UploadRequ
   const auto shows_outage = [](const auto& outcome) {
     return outcome.second.has_error() && is_outage(outcome.second.error());
   };
-  if (name.empty() &&
-      std::ranges::all_of(outcomes, [](const auto& outcome) { return outcome.second.has_value(); })) {
-    const Result<std::int64_t> time_ms = parts.points.store_point(request, cancelled);
+  if (name.empty()) {
+    const bool has_uploaded_all =
+        std::ranges::all_of(outcomes, [](const auto& outcome) { return outcome.second.has_value(); });
+    const Result<std::int64_t> time_ms = store_point_after(parts, outcomes, request, cancelled);
     for (auto& [one, outcome] : outcomes)
-      if (time_ms.has_value() && !outcome->is_deletion()) outcome->timestamp_ms = *time_ms;
-    if (time_ms.has_error()) outcomes.insert_or_assign("", time_ms.error());
+      if (time_ms.has_value() && outcome.has_value() && !outcome->is_deletion())
+        outcome->timestamp_ms = *time_ms;
+    if (time_ms.has_error() && has_uploaded_all) outcomes.insert_or_assign("", time_ms.error());
   }
   // From now on, a restore notices it if these uploads vanish. They are in the store even if this fails.
   if (std::ranges::none_of(outcomes, shows_outage) && !cancelled())
@@ -147,16 +166,9 @@ Outcomes flush(const TermParts& parts, const std::string& name, const UploadRequ
   return outcomes;
 }
 
-// A point has all databases and files. It has a database as unknown if the store keeps refusing it.
 Result<void> count_uploads(const TermParts& parts, const Cancelled& cancelled) {
-  if (parts.waiters != nullptr) return {};
-  std::set<std::string> refused;
-  for (const auto& [name, outcome] : upload_now(parts, "", {}, cancelled)) {
-    if (outcome.has_value()) continue;
-    if (name.empty() || is_outage(outcome.error())) return outcome.error();
-    refused.insert(name);
-  }
-  TRY(parts.points.store_point({}, cancelled, refused));
+  if (parts.waiters == nullptr)
+    TRY(store_point_after(parts, upload_now(parts, "", {}, cancelled), {}, cancelled));
   return {};
 }
 

@@ -84,8 +84,9 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
     const std::string url = destination->status().url;
     auto outcomes = action == "verify" ? destination->verifier().verify(name, request.cancelled)
                                        : destination->sync(name, upload, request.cancelled);
+    // A pinned version is for a restore of that database alone, which needs no point.
     if (const auto own = outcomes.find(name);
-        action != "verify" && !name.empty() && own != outcomes.end() && own->second.has_value())
+        action == "sync" && !upload.pin && !name.empty() && own != outcomes.end() && own->second.has_value())
       if (const Result<void> counted = destination->count_uploads(request.cancelled); counted.has_error())
         own->second = with_context("it is uploaded, but no restore point has it yet", counted.error());
     for (const auto& [database, error] : uncaptured) {

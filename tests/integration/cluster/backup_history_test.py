@@ -53,6 +53,21 @@ class Points(HistoryCase):
         self.assertEqual(dump(node.path("app.db")), content)
         self.assertNotIn("later-commits", self.listing())
 
+    def test_database_that_cannot_be_uploaded_delays_no_point(self):
+        os.makedirs(f"{self.directory}/refused.db/ltx/9/0000000000000001-0000000000000001.ltx/obstacle")
+        node = self.backed_up(extra=["--backup-interval", "1h"])
+        self.save(node, "one")
+        for _ in range(4):
+            add_rows(node.path("refused.db"))
+            self.sync(node, code=1)
+        add_rows(node.path("refused.db"))
+        content, _ = self.save(node, "two")
+        self.sluice("backup", "flush", "--url", node.url, "app.db")
+        out, error = self.sluice("restore", "--all", "-o", directory := self.output(), self.url(), code=1)
+        self.assertIn("refused.db was not restored", error)
+        self.assertIn("using the restore point", out)
+        self.assertEqual(dump(f"{directory}/app.db"), content)
+
     def test_confirmed_commits_count_at_once_after_a_change_to_sync_backup(self):
         node = self.backed_up()
         self.save(node, "one")
