@@ -183,10 +183,7 @@ void Recovery::run() {
   for (unsigned attempt = 0;; ++attempt) {
     Result<void> done = choose_stores();
     if (done.has_value()) done = choose_moment();
-    if (done.has_value()) done = download();
-    // I17: the cluster of --restore-from is running, and may have renamed a database after the listing.
-    if (done.has_value() && restore_from_ != nullptr && !moment_.is_restore_point()) done = download();
-    if (done.has_value()) done = download_tree();
+    if (done.has_value()) done = download_moment();
     if (done.has_value()) done = record_states();
     MutexLock lock(mutex_);
     if (state_ == State::cancelled) return;
@@ -265,9 +262,11 @@ void Recovery::set_moment(const Moment& moment) {
   moment_ = moment;
 }
 
-// The cluster of --restore-from may be running.
+// The cluster of --restore-from may be running. Its point stays the same after an error, because a later one
+// would repeat all downloads.
 Result<void> Recovery::choose_moment() {
   if (!uses_restore_from()) return choose_latest_state();
+  if (moment_.is_restore_point()) return {};
   auto history = read_history(*restore_from_);
   if (history.has_error() && !restore_time_ms_ && is_object_damage(history.error())) history = History();
   TRY(history);
@@ -275,37 +274,61 @@ Result<void> Recovery::choose_moment() {
                                     ? Moment::at(*history, *restore_time_ms_)
                                     : Moment::latest(*history, inventories_.at(restore_from_.get()));
   if (moment.has_error()) return with_context("correct --restore-timestamp", moment.error());
+  TRY(restore_from_->hold(*history, *moment, [](const std::string&) { return true; }));
   set_moment(*moment);
   if (!moment_.is_latest())
     LOG_INFO("restoring {} as it was at {}", restore_from_->url(), format_utc(moment_.time_ms()));
-  return restore_from_->hold(*history, moment_, [](const std::string&) { return true; });
+  return {};
 }
 
 // These stores have no other owner, so their uploads stand still. If those are the last point, the node reads
-// them as the latest ones, which it can defer, and take from any store. A point belongs to one store.
+// them as the latest ones, which it can take from any store. A point belongs to one store.
 Result<void> Recovery::choose_latest_state() {
-  std::pair<Moment, ObjectStore*> newest{};
-  bool has_later_uploads = false;
+  // The latest uploads win over any point, because they may have confirmed commits of `sync: backup`.
+  Moment newest;
+  History newest_history;
+  ObjectStore* newest_store = nullptr;
   for (ObjectStore* const store : stores_) {
-    TRY_ASSIGN(const std::optional<History> history, if_intact(read_history(*store)));
-    if (!history || history->latest() == nullptr) continue;
-    const Moment last = Moment::latest(*history, inventories_.at(store));
-    if (newest.second == nullptr || last.time_ms() > newest.first.time_ms()) newest = {last, store};
-    if (last.is_latest()) continue;
-    Tree tree;
-    TRY_ASSIGN(const Uploads uploads, compare_uploads(*store, *history, inventories_.at(store), tree));
-    has_later_uploads = has_later_uploads || uploads == Uploads::ahead;
+    TRY_ASSIGN(std::optional<History> read, if_intact(read_history(*store)));
+    History history = std::move(read).value_or(History());
+    add_latest_point(history, inventories_.at(store));
+    if (history.latest() == nullptr && store != stores_.front()) continue;
+    const Moment last = Moment::latest(history, inventories_.at(store));
+    if (newest_store != nullptr && last.time_ms() <= newest.time_ms()) continue;
+    std::tie(newest, newest_history, newest_store) = std::tuple(last, std::move(history), store);
   }
-  set_moment(has_later_uploads ? newest.first : Moment());
+  if (newest.is_restore_point()) {
+    Tree tree;
+    TRY_ASSIGN(const Uploads uploads,
+               compare_uploads(*newest_store, newest_history, inventories_.at(newest_store), tree));
+    if (uploads != Uploads::ahead || has_damaged_point_) newest = Moment();
+  }
+  set_moment(newest);
   if (moment_.is_latest()) return {};
   LOG_WARN("the last uploads to {} are in no restore point, so this restores {}, the last complete state",
-           newest.second->url(), format_utc(moment_.time_ms()));
+           newest_store->url(), format_utc(moment_.time_ms()));
   for (const auto& remote : remotes_) {
     TRY_ASSIGN(RecoveredStates kept, keep_later_commits(*remote, local_.clock().wall_ms()));
     earlier_states_.merge(kept);
   }
-  stores_ = {newest.second};
+  stores_ = {newest_store};
   return {};
+}
+
+Result<void> Recovery::download_moment() {
+  Result<void> done = download();
+  // I17: the cluster of --restore-from is running, and may have renamed a database after the listing.
+  if (done.has_value() && restore_from_ != nullptr && !moment_.is_restore_point()) done = download();
+  if (done.has_value()) done = download_tree();
+  const bool is_damaged = done.has_value() ? !unrestorable_.empty() || !damaged_files_.empty()
+                                           : done.error().code == Errc::corrupt;
+  const bool has_other_way = uses_restore_from() ? !restore_from_->holds_all() : remotes_.size() > 1;
+  if (!is_damaged || !has_other_way || !moment_.is_restore_point()) return done;
+  has_damaged_point_ = !uses_restore_from();
+  const std::string time = format_utc(moment_.time_ms());
+  set_moment(Moment());
+  return make_error(Errc::position, fmt::format("{} cannot give all of {}; taking the latest state instead",
+                                                stores_.front()->url(), time));
 }
 
 Archive Recovery::archive_of(ObjectStore* remote, const std::string& name) const {
@@ -317,11 +340,13 @@ Result<std::optional<Recovery::Source>> Recovery::find_source(const std::string&
                                                               const Catalog& catalog) const {
   const Archive archive = archive_of(remote, name);
   const std::optional<Source> damaged = Source{remote, std::nullopt};
-  if (!moment_.is_latest()) {
-    const auto target = moment_.target_of(name);
-    if (target.has_error()) return target.error().code == Errc::not_found ? std::nullopt : damaged;
+  const auto target = moment_.target_of(name);
+  if (target.has_error()) return target.error().code == Errc::not_found ? std::nullopt : damaged;
+  const auto* const recorded = std::get_if<Recorded>(&*target);
+  if (recorded != nullptr ? recorded->txid != catalog.head() : !std::holds_alternative<Latest>(*target)) {
     const auto plan = RestorePlanner(archive, *target).plan();
-    if (plan.has_value()) return std::optional(Source{remote, plan->point});
+    if (plan.has_value())
+      return std::optional(Source{.remote = remote, .head = plan->point, .has_later_uploads = true});
     if (plan.error().code == Errc::position) return std::optional<Source>();
     if (plan.error().code == Errc::corrupt) return damaged;
     return plan.error();
@@ -379,17 +404,17 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
   return sources;
 }
 
-// Defers nothing from --restore-from or from a restore point, because a later download could refer to files
-// that this node lacks (I18). Defers no point of Litestream, because record_states() needs a checksum.
+// A deferred download takes the latest upload. So this defers nothing from --restore-from, and no database
+// with later uploads. Nor does it defer a point of Litestream, because record_states() needs a checksum.
 void Recovery::defer_if_large(std::vector<std::pair<std::string, Sources>>& missing) {
   deferred_.clear();
   std::uint64_t bytes = 0;
   for (const auto& [name, sources] : missing)
     bytes += sources.front().head ? sources.front().head->size_bytes() : 0;
-  if (uses_restore_from() || !moment_.is_latest() || (missing.size() < kManyDatabases && bytes < kManyBytes))
-    return;
+  if (uses_restore_from() || (missing.size() < kManyDatabases && bytes < kManyBytes)) return;
   for (const auto& [name, sources] : missing)
-    if (sources.front().head && sources.front().head->origin) deferred_.emplace(name, sources.front());
+    if (const Source& first = sources.front(); first.head && first.head->origin && !first.has_later_uploads)
+      deferred_.emplace(name, first);
   std::erase_if(missing, [this](const auto& database) { return deferred_.contains(database.first); });
 }
 

@@ -75,6 +75,7 @@ class Recovery {
     ObjectStore* remote = nullptr;
     std::optional<DatabasePoint> head;  ///< nullopt if the store has lost it, or its header is corrupt
     std::optional<DatabasePoint> last_readable{};  ///< only without `head`
+    bool has_later_uploads = false;                ///< than `head`, which is then that of a restore point
   };
   using Sources = std::vector<Source>;  ///< of one database, the latest first
 
@@ -83,6 +84,7 @@ class Recovery {
   Result<void> choose_stores();
   Result<void> choose_moment();
   Result<void> choose_latest_state();
+  Result<void> download_moment();
   void set_moment(const Moment& moment);
   bool uses_restore_from() const { return stores_.front() == restore_from_.get(); }
   Archive archive_of(ObjectStore* remote, const std::string& name) const;
@@ -119,6 +121,7 @@ class Recovery {
   std::vector<ObjectStore*> stores_;  ///< remotes_, or else restore_from_
   std::map<ObjectStore*, Inventory> inventories_;
   Moment moment_;
+  bool has_damaged_point_ = false;  ///< so the latest uploads of all stores take its place
   storage::ManifestEntries tree_;
   storage::ManifestEntries damaged_files_;      ///< no store has their content
   std::optional<RecoveredStates> tree_states_;  ///< set once tree_ is complete

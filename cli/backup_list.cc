@@ -190,7 +190,10 @@ Result<bool> list_backup(const host::BackupSource& source, const ListOptions& op
   const backup::Inventory inventory = host::databases_below(root);
   const bool is_whole = root.has_own_objects && root.path.empty();
   const Row row = options.shows_every_point ? Row::point : is_whole ? Row::run : Row::granularity;
-  TRY_ASSIGN(const backup::History history, is_whole ? backup::read_history(**store) : backup::History());
+  const Result<backup::History> read = is_whole ? backup::read_history(**store) : backup::History();
+  if (read.has_error() && !backup::is_object_damage(read.error())) return read.error();
+  if (read.has_error()) print_error(read.error().message);
+  const backup::History history = value_or(read, {}, "the headers list the databases too");
   TRY_ASSIGN(const auto listed, backup::ListedStore::of(**store));
   std::string files;
   if (is_whole && !options.as_json) {
@@ -202,7 +205,7 @@ Result<bool> list_backup(const host::BackupSource& source, const ListOptions& op
   if (files.empty() || (names.has_error() && names.error().code != Errc::not_found)) TRY(names);
   Table table({"DATABASE", "FROM", "TO", "POINTS", "LAST TXID", "SIZE", "GRANULARITY"});
   boost::json::array all;
-  bool intact = true;
+  bool intact = read.has_value();
   for (const std::string& name : value_or(names, {}, "only a missing directory gets here")) {
     const backup::Archive archive(**store, name, inventory);
     const std::string shown = name.empty() ? archive.url().substr(archive.url().rfind('/') + 1) : name;

@@ -79,6 +79,12 @@ void HistoryKeeper::add(std::int64_t time_ms, const Versions& all, const Version
   Unsaved one{
       {.time_ms = time_ms, .progress_ms = progress_at(clock_.now())}, all, record, mark, clock_.now()};
   if (append(one)) unsaved_.push_back(std::move(one));
+  has_own_point_ = true;
+}
+
+// A predecessor with `sync: backup` may have confirmed uploads that only this term's first point has.
+bool HistoryKeeper::may_count_only_points() const {
+  return counts_only_points_ && (has_own_point_ || history_.counts_only_points);
 }
 
 std::uint32_t HistoryKeeper::next_mark(const std::string& name) const {
@@ -103,7 +109,7 @@ Result<void> HistoryKeeper::save(std::optional<FunctionRef<Result<void>(History&
 Result<void> HistoryKeeper::announce_what_counts() {
   const auto is_announced = [this] {
     const MutexLock lock(mutex_);
-    return last_listed_ == 0 || history_.counts_only_points == counts_only_points_;
+    return last_listed_ == 0 || history_.counts_only_points == may_count_only_points();
   };
   if (is_announced()) return {};
   MutexLock writing(write_mutex_);
@@ -125,6 +131,7 @@ Result<void> HistoryKeeper::write(std::optional<FunctionRef<Result<void>(History
   {
     MutexLock lock(mutex_);
     next = history_;
+    next.counts_only_points = may_count_only_points();
     saved = unsaved_.size();
     now = clock_.now();
     next.progress_ms = progress_at(now);
@@ -140,7 +147,6 @@ Result<void> HistoryKeeper::write(std::optional<FunctionRef<Result<void>(History
   next.every_interval_ms = policy_.level1_retention_ms;
   next.heads = heads_();
   next.busy_database = find_busy_database(next);
-  next.counts_only_points = counts_only_points_;
   if (edit) TRY((*edit)(next));
   next.thin_out();
 

@@ -68,6 +68,7 @@ class HistoryKeeper {
   };
 
   bool append(Unsaved& one) REQUIRES(mutex_);
+  bool may_count_only_points() const REQUIRES(mutex_);
   std::int64_t progress_at(MonotonicTime time) const REQUIRES(mutex_);
   Result<void> reload() REQUIRES(write_mutex_) EXCLUDES(mutex_);
   Result<void> write(std::optional<FunctionRef<Result<void>(History&)>> edit) REQUIRES(write_mutex_)
@@ -93,6 +94,7 @@ class HistoryKeeper {
   std::vector<Unsaved> unsaved_ GUARDED_BY(mutex_);
   std::uint64_t last_listed_ GUARDED_BY(mutex_) = 0;  ///< see HistoryPlace
   bool is_own_list_ GUARDED_BY(mutex_) = false;       ///< this term has written the stored one
+  bool has_own_point_ GUARDED_BY(mutex_) = false;     ///< this term has called add()
   std::int64_t saved_progress_ms_ GUARDED_BY(mutex_) = 0;
   MonotonicTime saved_at_ GUARDED_BY(mutex_) = clock_.now();
 };

@@ -58,6 +58,7 @@ Result<void> HoldingStore::hold(const History& history, const Moment& moment,
     bytes += uploads[fitting].size;
     if (bytes > kMaxHeldBytes) break;
   }
+  holds_all_ = fitting == uploads.size();
   return for_each_request(fitting, [&](std::size_t i) -> Result<void> {
     // The restore reports a damaged object, if it needs it.
     TRY_ASSIGN(std::optional<Bytes> content, if_intact(download_object(*store_, uploads[i])));

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <atomic>
 #include <map>
 #include <memory>
 
@@ -21,6 +22,9 @@ class HoldingStore final : public ObjectStore {
   /// `is_wanted` accepts. Blocks.
   Result<void> hold(const History& history, const Moment& moment,
                     const std::function<bool(const std::string&)>& is_wanted) EXCLUDES(mutex_);
+
+  /// False if the last hold() has met kMaxHeldBytes.
+  bool holds_all() const { return holds_all_; }
 
   const std::string& url() const override { return store_->url(); }
   std::string level_directory(int level) const override { return store_->level_directory(level); }
@@ -48,6 +52,7 @@ class HoldingStore final : public ObjectStore {
   Error refusal() const { return make_error(Errc::unsupported, url() + " is only read"); }
 
   const std::shared_ptr<ObjectStore> store_;
+  std::atomic<bool> holds_all_{true};
   Mutex mutex_{"HoldingStore"};
   std::map<std::string, Held> held_ GUARDED_BY(mutex_);  ///< by key
 };

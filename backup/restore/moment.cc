@@ -78,6 +78,14 @@ Result<void> Moment::read_files(ObjectStore& store, Tree& tree, const Inventory&
   return {};
 }
 
+void add_latest_point(const History& history, Inventory& inventory) {
+  const RestorePoint* const last = history.latest();
+  if (last == nullptr || !history.damage.empty() || inventory.empty()) return;
+  for (const auto& [name, version] : history.versions_at(*last))
+    if (version.has_content() && (!name.empty() || inventory.contains(name)))
+      inventory[name] = std::max(inventory[name], version.id);
+}
+
 Result<Target> target_of_one(const History& history, const std::string& database, std::int64_t time_ms) {
   TRY_ASSIGN(const RestorePoint* const point, history.find(time_ms, system_clock().wall_ms()));
   const auto track = history.tracks.find(database);

@@ -50,6 +50,10 @@ class Moment {
   std::optional<Target> target_of_unknown_;
 };
 
+/// Raises `inventory` to the last restore point, which can be a minute newer. An empty one stays empty,
+/// because an operator removes the heartbeat to go on without lost objects.
+void add_latest_point(const History& history, Inventory& inventory);
+
 /// For a restore of only this database to `time_ms`. It also gets the uploads between that time's restore
 /// point and the next one. Fails like History::find().
 Result<Target> target_of_one(const History& history, const std::string& database, std::int64_t time_ms);

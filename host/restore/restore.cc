@@ -49,8 +49,8 @@ class RestoreRun final : Downloads {
     while (output.size() > 1 && output.ends_with('/')) output.pop_back();
     if (!a_.all && is_kept(output)) return true;
     TRY_ASSIGN(root_, source_.find_root());
-    scope_ = {root_.inventory, root_.path};
     TRY(choose_moment());
+    scope_ = {root_.inventory, root_.path};
     TRY_ASSIGN(own_target_, choose_own_target());
     const auto source = a_.mode == Mode::undo ? Source::everything : identify_source();
     if (source.has_error() && source.error().code == Errc::not_found && a_.if_replica_exists) {
@@ -92,7 +92,10 @@ class RestoreRun final : Downloads {
     if (history.has_error() && (history.error().code != Errc::corrupt || !a_.timestamp.empty()))
       return history.error();
     if (history.has_value()) history_ = std::move(*history);
-    if (a_.timestamp.empty()) return {};
+    if (a_.timestamp.empty()) {
+      backup::add_latest_point(history_, root_.inventory);
+      return {};
+    }
     moment_ = backup::Moment::at(history_, time_ms_);
     // A point has a label in the future if a clock was wrong.
     const bool is_label =
@@ -459,7 +462,7 @@ class RestoreRun final : Downloads {
           "the backup has no restore point of everything for that time, so each database and the files come "
           "from their own last upload before it");
     }
-    if (a_.mode != Mode::copy) return {};  // the primary pins it
+    if (a_.mode == Mode::undo || a_.is_dry_run) return {};  // the primary pins the point of an undo
     const auto holding = std::make_shared<backup::HoldingStore>(root_.store);
     root_.store = holding;
     return holding->hold(history_, *moment_,

@@ -128,6 +128,62 @@ class Restore(LossCase):
 
 
 class Recovery(LossCase):
+    def leave_later_uploads(self, node, *stores):
+        """Stops `node` as if it had died between a commit's upload to app.db and its restore point."""
+        node.stop()
+        with as_root():
+            for store in stores:
+                shutil.copytree(f"{store}/.sluice", f"{store}.earlier")
+        node.start()
+        add_rows(node.path("app.db"))
+        node.stop()
+        with as_root():
+            for store in stores:
+                shutil.rmtree(f"{store}/.sluice/history")
+                os.rename(f"{store}.earlier/history", f"{store}/.sluice/history")
+
+    def test_last_point_shows_a_loss_that_the_heartbeat_is_too_old_for(self):
+        node = self.backed_up()
+        self.write_history(node, 1)
+        heartbeat = self.directory + "/.sluice/heartbeat"
+        with as_root():
+            earlier = read(heartbeat)
+        self.write_history(node, 1)
+        node.stop()
+        with as_root():
+            write(heartbeat, earlier)
+            os.remove(self.objects("app.db/ltx/0/*")[-1])
+        self.assertIn("is missing", self.refused_restore("app.db"))
+        self.assertIn("is missing", self.sluice("restore", "--all", "-o", self.output(), self.url(), code=1)[1])
+        self.assert_waits("is missing", "--backup", self.url())
+
+    def test_later_uploads_of_one_database_let_the_others_be_deferred(self):
+        node = self.backed_up()
+        content = add_rows(node.path("app.db"))
+        for number in range(64):
+            shutil.copyfile(node.path("app.db"), node.path(f"{number}.db"))
+        self.leave_later_uploads(node, self.directory)
+        self.wipe(node)
+        node.start()
+        self.assertEqual([dump(node.path(name)) for name in ("app.db", "63.db")], [content] * 2)
+        log = node.log_tail(1000).rsplit("are in no restore point", 1)[1]
+        self.assertLess(log.index("app.db: restored"), log.index(" serves "))
+        self.assertLess(log.index(" serves "), log.index("63.db: restored"))
+
+    def test_other_store_replaces_one_whose_last_point_is_damaged(self):
+        second = self.root + "/second"
+        node = self.backed_up(extra=[*FAST, *NO_COMPACTION, "--backup", f"file://{second}"])
+        add_rows(node.path("app.db"))
+        contents = {name: add_rows(node.path(name)) for name in ("a.db", "b.db")}
+        self.leave_later_uploads(node, self.directory, second)
+        self.wipe(node)
+        with as_root():
+            for damaged in f"{self.directory}/a.db", f"{second}/b.db":
+                for path in glob.glob(damaged + "/ltx/*/*"):
+                    os.truncate(path, 200)
+        node.start()
+        self.assertEqual({name: dump(node.path(name)) for name in contents}, contents)
+
     def test_node_does_not_start_empty_on_a_backup_whose_data_has_vanished(self):
         node = self.backed_up()
         write(node.path("f"), b"content")
