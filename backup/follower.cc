@@ -10,6 +10,7 @@
 #include "base/log.h"
 #include "base/parallel.h"
 #include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/local_patterns.h"
 #include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::backup {
@@ -201,11 +202,13 @@ Result<void> Follower::poll() {
   TRY(choose_point(history));
   TRY_ASSIGN(Changes changes, find_changes(history.heads));
   TRY(update_tree(changes));  // I18: the files come before the commits that refer to them
-  const bool has_hidden_databases = std::ranges::any_of(
-      changes, [&](const auto& change) { return listed_at(change.first, changes) != storage::ListedAt(); });
+  // A hidden database gets its permissions afterwards, and a removed one frees the names of its side files.
+  const bool updates_tree_again = std::ranges::any_of(changes, [&](const auto& change) {
+    return !change.second.point || listed_at(change.first, changes) != storage::ListedAt();
+  });
   // I17: the target of a rename comes before the deletion of its source, unless that is in its way.
   for (const bool with_content : {true, false, true}) TRY(install_all(changes, with_content));
-  if (has_hidden_databases) {
+  if (updates_tree_again) {
     installed_tree_.reset();
     TRY(update_tree(changes));
   }
@@ -366,6 +369,10 @@ storage::ManifestEntries Follower::wanted_entries(const Changes& changes) const 
   for (const auto& [path, entry] : tree_.entries)
     if (path.empty() || options_.is_wanted(path, entry.type == EntryType::directory))
       entries.emplace(path, entry);
+  std::erase_if(entries, [this](const auto& one) {
+    const std::string database = one.second.is_file() ? storage::side_file_base(one.first) : "";
+    return !database.empty() && (versions_.contains(database) || local_.is_logged(database));
+  });
   for (auto& [path, entry] : entries) {  // a version without a sequence number would go to lost+found
     if (entry.is_file()) entry.file.sequence = std::max<std::uint64_t>(entry.file.sequence, 1);
     entry.file.is_open = entry.file.is_found = false;
@@ -406,6 +413,9 @@ Result<void> Follower::update_tree(const Changes& changes) {
              download_files(*remote_, tree_, local_, update.entries, [](std::size_t) {}));
   for (auto& [path, entry] : update.entries)
     if (entry.is_file()) entry.file = wanted.at(path).file;
+  // The update has each file that this node still lacks, and reports it again if it fails.
+  for (const auto& [path, problem] : local_.files().problems())
+    if (problem.is_lacking) local_.files().clear_problem(path);
   TRY(replica_.apply_manifest(update, Epoch(0)));
   TRY(replica_.sync_manifest());
   if (local_.files().lacks_files())

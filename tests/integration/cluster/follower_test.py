@@ -54,6 +54,15 @@ class Follower(FollowerCase):
         self.assertEqual((discarded(follower), follower.list_data("lost+found")), ({}, []))
         self.assertIn("No problems", self.sluice("status", "--url", follower.url)[0])
 
+    def test_file_takes_the_name_of_a_removed_database_s_side_file(self):
+        primary = self.backed_up()
+        add_rows(primary.path("work"))
+        follower = self.node("follower", extra=["--follow", self.url(), "--follow-interval", "1h"])
+        settle(primary, follower, backup=True)
+        shell(primary, "rm -f work work-wal work-shm; echo 'Dear diary' >work-journal")
+        self.assert_follows(primary, follower)
+        self.assertEqual(read(follower.path("work-journal")), b"Dear diary\n")
+
     def test_deleted_database_stays_private_until_its_successor_has_arrived(self):
         def replace(path):
             os.unlink(path)
