@@ -125,6 +125,8 @@ Result<void> UploadQueue::upload_cuts(const std::string& name, UploadRequest& re
     MutexLock lock(entry.upload_mutex);
     const bool is_at_stop = entry.uploader && entry.uploader->uploaded() == stop.txid;
     const std::optional<DatabasePoint> head = is_at_stop ? entry.uploader->head() : std::nullopt;
+    // The point that this completes can be stored at once, and describes its versions by the heads.
+    if (const MutexLock state(mutex_); head) entry.head = head;
     const bool is_marked = mark != 0 && head && head->origin && head->origin->mark == mark;
     recorder_.reached(name, stop, is_at_stop ? std::optional(version_of(head)) : std::nullopt,
                       is_marked ? mark : 0, head ? head->timestamp_ms : 0);

@@ -1,11 +1,42 @@
 #include "backup/owner/newer_state.h"
 
+#include "backup/archive/archive.h"
 #include "backup/archive/history.h"
 #include "backup/archive/tree.h"
+#include "base/parallel.h"
 #include "base/timestamp.h"
 #include "storage/tree/manifest/manifest.h"
 
 namespace sluice::backup {
+namespace {
+
+/// The last version of each database in `history`, which describes only most of them. Leaves out damaged
+/// ones.
+Result<Heads> read_last_versions(ObjectStore& store, const History& history) {
+  Heads heads;
+  std::vector<std::pair<std::string, Txid>> lacking;
+  for (const auto& [name, track] : history.tracks) {
+    const Txid txid(track.rbegin()->second.id);
+    const auto head = history.heads.find(name);
+    if (head != history.heads.end()) heads.insert(*head);
+    if (!name.empty() && txid != Txid(0) && (head == history.heads.end() || head->second.txid != txid))
+      lacking.emplace_back(name, txid);
+  }
+  std::vector<std::optional<DatabasePoint>> read(lacking.size());
+  TRY(for_each_request(lacking.size(), [&](std::size_t i) -> Result<void> {
+    const Archive archive(store, lacking[i].first);
+    TRY_ASSIGN(const Catalog catalog, empty_if_missing(archive.list()));
+    const auto object = std::ranges::find(catalog.objects(), lacking[i].second, &Object::max);
+    if (object == catalog.objects().end()) return {};
+    TRY_ASSIGN(read[i], if_intact(archive.read_point(*object)));
+    return {};
+  }));
+  for (std::size_t i = 0; i < lacking.size(); ++i)
+    if (const std::optional<DatabasePoint>& head = read[i]) heads.insert_or_assign(lacking[i].first, *head);
+  return heads;
+}
+
+}  // namespace
 
 Result<void> check_has_no_newer_state(ObjectStore& store, const storage::Store& local,
                                       const storage::LocalPatterns& excluded) {
@@ -22,7 +53,8 @@ Result<void> check_has_no_newer_state(ObjectStore& store, const storage::Store& 
                                   store.url(), what, format_utc(time_ms)));
   };
   TRY_ASSIGN(const History history, read_history(store));
-  for (const auto& [name, head] : history.heads) {
+  TRY_ASSIGN(const Heads heads, read_last_versions(store, history));
+  for (const auto& [name, head] : heads) {
     // The node withholds a damaged database by itself, and a file without a log has no position yet.
     const auto database = local.find(name);
     const Pos pos = database != nullptr ? database->pos() : Pos();

@@ -3,6 +3,7 @@
 
 #include <gmock/gmock.h>
 
+#include "backup/owner/newer_state.h"
 #include "backup/recovery.h"
 #include "backup/store/location.h"
 #include "base/log.h"
@@ -119,6 +120,18 @@ TEST_F(BackupDestination, UploadsAModeThatChangesJustBeforeACut) {
   *is_armed = true;
   ASSERT_EQ(sync(), "");
   EXPECT_TRUE(test::eventually([&] { return stored_mode() == 0600; }));
+}
+
+TEST_F(BackupDestination, NewerStateIsFoundWithoutItsHeaderInTheHistory) {
+  upload_earlier();
+  follow(earlier_.lineage());
+  History history;
+  history.add({}, {{kName, {2, Version::State::present}}});
+  HistoryPlace place;
+  ASSERT_TRUE(write_complete_history(*remote_, history, place).has_value());
+  const Result<void> checked = check_has_no_newer_state(*remote_, *local_, {});
+  ASSERT_TRUE(checked.has_error());
+  EXPECT_EQ(checked.error().code, Errc::position);
 }
 
 class RecoveredBackup : public BackupDestination {
