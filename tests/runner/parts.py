@@ -58,7 +58,7 @@ VERDICT_MINUTES = 75
 VERDICT = (
     Part("build", (BUILD,), minutes=20, downloads=(*FOR_VERDICT, FETCH_SQLITE)),
     Part("gate", (), RELEASE, ("gate",), minutes=12),
-    Part("slow", (), RELEASE, ("slow",), minutes=17),
+    Part("slow", (), RELEASE, ("slow",), minutes=19),
     Part("faults", (), RELEASE, ("faults",), minutes=10, finally_run=("python3 -B tests/runner/seeds.py",), included=(
         r"sim\.seeded_(quorum|async|forward_quorum|files_forward_quorum)", r"powerloss\.seeded", r"differential\.seeded_forward\.native",
         r"torture\.two_nodes\.seeded", r"system\.seeded\.all")),
