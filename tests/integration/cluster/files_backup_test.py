@@ -282,11 +282,12 @@ class Restore(FilesBackupCase):
     def test_recovery_takes_a_damaged_file_from_another_store_or_reports_it(self):
         node = self.backed_up(extra=[*FAST, "--backup", f"file://{self.root}/second"])
         write(node.path("a"), PACKED)
-        self.sync(node)
-        for store, expected in ((self.directory, PACKED), (self.root + "/second", None)):
+        for stores, expected in (([self.directory], PACKED), ([self.directory, self.root + "/second"], None)):
+            self.sync(node)  # ends the repair of the first store, which the node begins by itself
             self.wipe(node)
             with as_root():
-                shutil.rmtree(store + "/.sluice-files/packs")
+                for store in stores:
+                    shutil.rmtree(store + "/.sluice-files/packs")
             node.start()
             self.assertEqual((read(node.path("a")), "a" in self.problems(node)), (expected, expected is None))
 
