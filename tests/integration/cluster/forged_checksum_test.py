@@ -269,7 +269,7 @@ class TwoFailovers(ForgedCase):
         start_and_force(self.second)
         execute(self.second.path("app.db"), update(2))
         self.assertEqual(self.second.position("app.db"), position)
-        self.second.stop()
+        self.second.kill()  # a stop would report that the first lacks this commit, if the first is still a member
         self.second.extra += ["--candidate", "false"]
 
     def assert_both_have(self, number):
