@@ -107,11 +107,10 @@ class Restore(BackupCase):
     def test_recovery_has_a_renamed_database_whose_new_name_was_not_uploaded(self):
         node = self.backed_up()
         os.mkdir(node.path("trial"))
-        add_rows(node.path("trial/app.db"))
+        content = add_rows(node.path("trial/app.db"))
         self.sync(node)
         with as_root(), open(f"{self.directory}/paid", "w", encoding="utf-8"):  # the store cannot create this directory
             pass
-        content = add_rows(node.path("trial/app.db"))
         os.rename(node.path("trial"), node.path("paid"))
         self.assertIn("it was renamed to paid/app.db", self.sync(node, code=1))
         self.wipe(node)
