@@ -233,18 +233,22 @@ class QuorumFailover(FilesCase):
 
     def test_unfinished_writes_leave_no_warning(self):
         self.start_cluster()
-        names = {"wal.db": "wal", "delete.db": "delete"}
+        names = {"delete.db": "delete", "wal.db": "wal"}
         for name, mode in names.items():
             self.create([self.old, *self.others], mode, name)
         clients = [self.connection_process(self.old.path(name)) for name in names]
-        before = self.txids()
         upload = open(self.old.path("upload"), "wb", 0)
+        # SQLite syncs the directory for each journal, and for a connection's first commit to a WAL. That call waits until a quorum
+        # has the files, so the commit with the journal comes before the upload's bytes.
+        for client in clients:
+            client.execute("PRAGMA user_version=1")
+        before = self.txids()
         for node in self.others:
             node.kill()
-        upload.write(b"never closed")
-        for client in clients:
+        for name, client, content in zip(names, clients, (b"", b"never closed")):
+            upload.write(content)
             client.send("DELETE FROM t")
-        wait_until(lambda: all(self.txids()[name] != before[name] for name in names), 30, "the old primary logs the commits")
+            wait_until(lambda name=name: self.txids()[name] != before[name], 30, f"the old primary logs the commit to {name}")
         self.old.kill()
         for client in clients:
             client.kill()
