@@ -164,18 +164,25 @@ class Copier {
     return {};
   }
 
-  /// Marks the page as sent, so that a change during the comparison is noticed. Returns 0 for a page that
-  /// cannot be read now, which stays unsent.
+  /// Marks the page as sent, so that a change during the comparison is noticed. Returns 0 if there is no such
+  /// page. Waits for one that cannot be read now, because a skipped page would be sent: a replica announces a
+  /// snapshot to its own replicas before it has installed the files.
   Result<std::uint64_t> read_digest(Pgno pgno, std::uint64_t key) {
     if (pgno.value() % kBatchPages == 1) TRY(check_cancelled());
-    {
-      const MutexLock lock(database_.commit_mutex());
-      if (layout_changed() || pgno.value() > database_.page_count() || pgno == lock_page(page_size_))
-        return std::uint64_t{0};
-      TRY_ASSIGN(const bool is_read, read_verified(pgno));
-      if (!is_read) return std::uint64_t{0};
-      sent_.insert(pgno);
+    for (;;) {
+      {
+        const MutexLock lock(database_.commit_mutex());
+        if (layout_changed() || pgno.value() > database_.page_count() || pgno == lock_page(page_size_))
+          return std::uint64_t{0};
+        TRY_ASSIGN(const bool is_read, read_verified(pgno));
+        if (is_read) {
+          sent_.insert(pgno);
+          break;
+        }
+      }
+      TRY(wait_busy());
     }
+    busy_since_.reset();
     return page_digest(key, scratch_);
   }
 

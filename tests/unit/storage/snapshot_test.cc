@@ -303,6 +303,19 @@ TEST_F(SnapshotTest, SendsOnlyPagesTheReceiverLacks) {
   for (const auto& [p, page] : sink_.pages) EXPECT_TRUE(page == source_.pages.at(p)) << p;
 }
 
+TEST_F(SnapshotTest, ComparisonWaitsForBusyPages) {
+  source_.commit(1000, {});
+  Receiver receiver(source_.pages, source_.page_size);
+  options_.receiver = &receiver;
+  source_.busy = {1, 2, 3};
+  options_.cancelled = [&] {
+    if (source_.reads >= 3) source_.busy.clear();
+    return false;
+  };
+  ASSERT_OK(copy());
+  EXPECT_EQ(sink_.received, 0);
+}
+
 TEST_F(SnapshotTest, AdjacentDifferingBlocksAreRequestedTogether) {
   source_.commit(3000, {});
   Receiver receiver(source_.pages, source_.page_size);
