@@ -88,6 +88,9 @@ class MountAccess {
   virtual void mark_database(const std::string& /*name*/) {}
   /// Drops the cached directory entry (even a negative one) after a direct change to the backing tree.
   virtual void invalidate_entry(const std::string& path) = 0;
+  /// The same after displace(). A node of the file that has the name now stays: a client may just have found
+  /// it after ESTALE, and the kernel repeats a call only once.
+  virtual void invalidate_displaced(const std::string& path) { invalidate_entry(path); }
   /// The same for a new directory. It leaves the entry alone if the kernel cannot have cached the name: a
   /// deferred invalidation would follow the reply to a forwarded MKDIR, and break getcwd() in the directory.
   virtual void directory_created(const std::string& path) { invalidate_entry(path); }

@@ -320,11 +320,12 @@ void InodeTable::removed(InodeId parent, std::string_view name) {
   if (const auto id = lookup_name(parent, name)) remove_name(*id);
 }
 
-void InodeTable::detach_idle(InodeId parent, std::string_view name) {
+void InodeTable::detach_idle(InodeId parent, std::string_view name, std::optional<ino_t> kept) {
   MutexLock lock(mutex_);
   const auto id = lookup_name(parent, name);
   if (!id) return;
   const Node& node = *get(*id);
+  if (node.backing_ino == kept) return;
   // A shared node is found again by its inode. If it kept a name that is gone, its other names would fail.
   if ((node.opens == 0 || node.links == Links::shared) && node.kind != FileKind::directory) remove_name(*id);
 }

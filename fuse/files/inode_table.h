@@ -129,8 +129,8 @@ class InodeTable {
       EXCLUDES(mutex_);
   /// Call after changing the backing tree directly. Unlinks the node unless it is open, so that the next
   /// lookup creates a new one. An open node carries its clients' locks, so it keeps the name for as long as
-  /// the name refers to its backing inode.
-  void detach_idle(InodeId parent, std::string_view name) EXCLUDES(mutex_);
+  /// the name refers to its backing inode. So does a node of the backing inode `kept`.
+  void detach_idle(InodeId parent, std::string_view name, std::optional<ino_t> kept = {}) EXCLUDES(mutex_);
   /// Records that the node's name now refers to another file or to none.
   void lost_name(InodeId id) EXCLUDES(mutex_);
   void set_kind(InodeId id, FileKind kind) EXCLUDES(mutex_);

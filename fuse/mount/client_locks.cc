@@ -189,7 +189,12 @@ void ClientLocks::directory_found(const std::string& path) {
     invalidate_entry(path);
 }
 
-void ClientLocks::invalidate_entry(const std::string& path) {
+void ClientLocks::invalidate_displaced(const std::string& path) {
+  struct stat st{};
+  invalidate_except(path, p_.tree.stat(path, st) == 0 ? std::optional(st.st_ino) : std::nullopt);
+}
+
+void ClientLocks::invalidate_except(const std::string& path, std::optional<ino_t> kept) {
   const std::string name = path.substr(path.rfind('/') + 1);
   const auto parent = p_.nodes.find_parent(path);
   if (!parent) return;
@@ -197,7 +202,7 @@ void ClientLocks::invalidate_entry(const std::string& path) {
   // Until a deferred invalidation has run, a client finds the old node. Its GETATTR must then fail.
   if (const auto node = p_.nodes.child(*parent, name); node && !is_observed(node->kind))
     p_.invalidator.attributes(node->id);
-  p_.nodes.detach_idle(*parent, name);
+  p_.nodes.detach_idle(*parent, name, kept);
   p_.entries.invalidate(*parent, name);
 }
 

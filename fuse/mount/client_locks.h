@@ -42,7 +42,8 @@ class ClientLocks : public storage::MountAccess {
     return fence_.clients_have_rights(name, former);
   }
   void mark_database(const std::string& name) override;
-  void invalidate_entry(const std::string& path) override;
+  void invalidate_entry(const std::string& path) override { invalidate_except(path, std::nullopt); }
+  void invalidate_displaced(const std::string& path) override;
   void directory_created(const std::string& path) override;
   void directory_found(const std::string& path) override;
   storage::FileUse file_use(const std::string& path) const override;
@@ -57,6 +58,8 @@ class ClientLocks : public storage::MountAccess {
   storage::BackingGuard* guard() override { return p_.guard(); }
 
  private:
+  void invalidate_except(const std::string& path, std::optional<ino_t> kept);
+
   Result<UniqueFd> open_mount_point() const;
 
   const OperationParts& p_;

@@ -91,8 +91,9 @@ Result<void> Placement::displace(const std::string& name, FunctionRef<Result<voi
     store.files().remove(name, [&] { return (changed = change()).has_value() ? 0 : EIO; });
     return changed;
   };
-  TRY(access != nullptr ? access->displace(name, through_table) : through_table());
-  forget(name);
+  if (access == nullptr) return through_table();
+  TRY(access->displace(name, through_table));
+  access->invalidate_displaced(name);
   return {};
 }
 

@@ -152,6 +152,15 @@ TEST_F(InodeTableTest, DetachIdleLeavesOpenFiles) {
   EXPECT_EQ(enter(kRootNode, "open", 11), open);
 }
 
+TEST_F(InodeTableTest, DetachIdleLeavesTheFileThatHasReplacedAnother) {
+  enter(kRootNode, "a", 10);
+  table_.detach_idle(kRootNode, "a", 11);
+  EXPECT_FALSE(table_.find_path("a"));
+  const InodeId successor = enter(kRootNode, "a", 11);
+  table_.detach_idle(kRootNode, "a", 11);
+  EXPECT_EQ(table_.find_path("a"), successor);
+}
+
 TEST_F(InodeTableTest, UnknownIdsAreHarmless) {
   const InodeId nonsense(0x1234'0000'ffffULL);
   EXPECT_FALSE(table_.find(nonsense));
