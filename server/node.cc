@@ -39,6 +39,7 @@
 #include "server/roles/node_roles.h"
 #include "server/roles/role_change.h"
 #include "server/roles/startup_promotion.h"
+#include "server/start_plan.h"
 #include "server/status/virtual_files.h"
 #include "server/supervisor/connection_watch.h"
 #include "server/supervisor/worker_process.h"
@@ -114,7 +115,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
         access_(*secrets_, access_options(config_)),
         descriptors_(descriptors),
         runner_socket_(std::move(runner)),
-        is_hot_restart_(fuse::Mount::is_hot_restart(descriptors)) {}
+        kind_(fuse::Mount::is_hot_restart(descriptors) ? StartKind::hot_restart : StartKind::cold) {}
   ~NodeImpl() override {
     const auto stopped = stop();
     if (stopped.has_error()) LOG_ERROR("stopping the node: {}", stopped.error().to_string());
@@ -179,15 +180,29 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   }
   template <class Work>
   auto run_with_heartbeats(Work work);
+  /// What the steps of a start leave for the later ones.
+  struct Findings {
+    Mandate mandate = Mandate::as_configured;
+    std::vector<std::string> suspects{};  ///< see find_suspects()
+    std::vector<std::string> undecided_files{};
+    storage::RecoveryPlan recovery{};
+  };
+  bool is_hot_restart() const { return kind_ == StartKind::hot_restart; }
+  Result<void> open();
+  Result<void> find_lease(Findings& found);
+  Result<void> examine_files(Findings& found);
+  Result<void> choose_plan(Findings& found, const std::function<bool()>& keep_waiting);
+  Result<void> recover(Findings& found, const std::function<bool()>& keep_waiting);
+  Result<void> create_parts(Role role);
+  void begin_serving(const Findings& found);
   Result<void> open_store();
   Result<void> listen();
   void apply_secrets();
   Result<void> check_subscription() const;
-  Result<void> resume_lease();
+  Result<Mandate> resume_lease();
   Result<void> fence_orphans();
   Result<void> check_backing_tree(std::optional<Role> static_role, std::map<std::string, Error>& refused);
   void recover_manifest(std::optional<Role> static_role, bool lost_files);
-  Result<std::optional<Role>> take_static_role();
   bool needs_recovery() const;
   bool report_wait(const std::string& activity, const std::function<bool()>& keep_waiting);
   Result<void> check_ownership(const std::function<bool()>& keep_waiting);
@@ -234,7 +249,9 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   const AccessControl access_;
   DescriptorStore* const descriptors_;
   UniqueFd runner_socket_;  // until application_ exists
-  const bool is_hot_restart_;
+  const Setup setup_ = setup_of(config_);
+  const StartKind kind_;
+  StartPlan plan_;
   const MonotonicTime started_ = system_clock().now();
   std::string hostname_;
   UniqueFd ended_;
@@ -256,8 +273,6 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   std::unique_ptr<SharedLeaseState> lease_state_;               // only with elections and hot restart
   std::optional<SharedLeaseState::HeldLease> inherited_lease_;  // left by the previous process
   std::atomic<bool> was_stopped_by_systemd_{false};             // when the running restore began
-  bool remains_primary_ = false;                                // still primary under inherited_lease_
-  cluster::PrimaryInfo primary_;                                // replica
   VolumeStamper stamper_;
   StoreObserver observer_;
   fuse::ChangeNotifier notifier_;
@@ -318,33 +333,58 @@ Result<void> NodeImpl::open_store() {
 }
 
 Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
+  Findings found;
+  TRY(open());
+  TRY(find_lease(found));
+  TRY(examine_files(found));
+  TRY(choose_plan(found, keep_waiting));
+  TRY(recover(found, keep_waiting));
+  TRY(create_parts(found.recovery.role));
+  const Result<void> serving = found.recovery.role == Role::primary
+                                   ? start_primary(found.recovery)
+                                   : start_replica(found.recovery, found.undecided_files);
+  // Log the cause now, because a failed unmount ends the process.
+  if (serving.has_error() && mount_) LOG_WARN("unmounting: {}", serving.error().message);
+  TRY(serving);
+  begin_serving(found);
+  return {};
+}
+
+Result<void> NodeImpl::open() {
   hostname_ = config_.hostname.empty() ? machine_hostname() : config_.hostname;
   ended_ = UniqueFd(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK));
   if (!ended_) return errno_error("eventfd", errno);
   TRY(open_store());
   // After a hot restart, the mount goes on with a failing backup.
   Result<backup::Keys> keys = backup::read_key_file(config_.backup.key_file);
-  if (!is_hot_restart_) TRY(keys);
+  if (!is_hot_restart()) TRY(keys);
   TRY_ASSIGN(backup_, NodeBackup::create(config_.backup, std::move(keys), *store_, claimant()));
   owner_guard_ = std::make_unique<OwnerGuard>(
       store_->fs(), config_.lease.elects() ? "" : store_->data_dir() + "/superseded",
       backup_->is_configured() && !config_.is_replica() ? config_.backup.locations.front().url() : "",
       [this] { give_up_backup(); });
-  if (!is_hot_restart_) {
+  if (!is_hot_restart()) {
     TRY_ASSIGN(is_copy_, storage::renew_id_if_copied(*store_));
   }
   TRY(check_subscription());
   TRY(listen());
   if (descriptors_ != nullptr)
     TRY(keep_exclusive(*descriptors_, store_->lock_fd(), proxy_ ? proxy_->proxy().listening_socket() : -1));
+  return {};
+}
+
+Result<void> NodeImpl::find_lease(Findings& found) {
   if (config_.lease.elects() && descriptors_ != nullptr) {
     TRY_ASSIGN(lease_state_, SharedLeaseState::open(*descriptors_));
-    TRY(resume_lease());
+    TRY_ASSIGN(found.mandate, resume_lease());
   }
-  if (config_.volume && !is_hot_restart_) {
-    TRY_ASSIGN(inherited_lease_, VolumeFiles(*store_).find_lease_to_resume(config_, *secrets_, is_copy_));
-    remains_primary_ = inherited_lease_.has_value();
-  }
+  if (setup_ != Setup::volume || is_hot_restart()) return {};
+  TRY_ASSIGN(inherited_lease_, VolumeFiles(*store_).find_lease_to_resume(config_, *secrets_, is_copy_));
+  if (inherited_lease_) found.mandate = Mandate::inherited_lease;
+  return {};
+}
+
+Result<void> NodeImpl::examine_files(Findings& found) {
   TRY(fence_orphans());
   if (descriptors_ != nullptr && descriptors_->take(kFailedProgramName)) {
     note_refused_upgrade();
@@ -353,26 +393,43 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   store_->guard().start(descriptors_);
   // Recovery writes the files, and may replace them, so an outside SQLite must be found before it.
   for (const auto& database : store_->list())
-    if (!is_hot_restart_ && !database->deleted()) TRY(store_->guard().probe(database->name()));
-  const std::vector<std::string> suspects =
-      store_->last_role() == Role::replica ? find_suspects(*store_) : std::vector<std::string>();
+    if (!is_hot_restart() && !database->deleted()) TRY(store_->guard().probe(database->name()));
+  if (store_->last_role() == Role::replica) found.suspects = find_suspects(*store_);
   if (store_->manifest().empty()) TRY(storage::check_adopted_tree(store_->fs_dir(), store_->options()));
-  if (!is_hot_restart_) TRY(storage::delete_replaced_databases(*store_));
-  TRY_ASSIGN(const std::vector<std::string> undecided_files, storage::adopt_files(*store_, is_hot_restart_));
+  if (!is_hot_restart()) TRY(storage::delete_replaced_databases(*store_));
+  TRY_ASSIGN(found.undecided_files, storage::adopt_files(*store_, is_hot_restart()));
   TRY(storage::recover_renames(*store_));
-  TRY(storage::complete_recorded_rename(*store_, is_hot_restart_));
-  if (!is_hot_restart_) TRY(check_ownership(keep_waiting));
-  TRY_ASSIGN(const auto static_role, take_static_role());
+  return storage::complete_recorded_rename(*store_, is_hot_restart());
+}
+
+Result<void> NodeImpl::choose_plan(Findings& found, const std::function<bool()>& keep_waiting) {
+  if (!is_hot_restart()) TRY(check_ownership(keep_waiting));
+  if (setup_ == Setup::static_primary) {
+    const auto lineage = store_->epochs().lineage();
+    const bool has_stepped_down = store_->last_role() == Role::replica && lineage->current() != nullptr &&
+                                  lineage->current()->primary == store_->node_id();
+    if (is_hot_restart() && has_stepped_down && owner_guard_->reason().empty())
+      ignore_error(owner_guard_->set_cause("it has lost its backup; see its log"),
+                   "the next start asks the store");
+    if (!owner_guard_->reason().empty()) found.mandate = Mandate::superseded;
+  }
+  TRY_ASSIGN(plan_, plan_start(setup_, kind_, found.mandate));
+  return {};
+}
+
+Result<void> NodeImpl::recover(Findings& found, const std::function<bool()>& keep_waiting) {
   using Trigger = storage::RecoveryTrigger;
-  const Trigger trigger = is_hot_restart_ ? Trigger::hot_restart : Trigger::cold_start;
   std::map<std::string, Error> refused = fence_->refused();
-  if (!is_hot_restart_) TRY(check_backing_tree(static_role, refused));
-  if (!is_hot_restart_ && static_role == Role::primary && !remains_primary_)
-    TRY(recover_from_backup(keep_waiting));
-  TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, refused));
-  const Role role = plan.role;
+  if (!is_hot_restart()) TRY(check_backing_tree(plan_.role, refused));
+  if (plan_.restores_empty_disk) TRY(recover_from_backup(keep_waiting));
+  const Trigger trigger = is_hot_restart() ? Trigger::hot_restart : Trigger::cold_start;
+  TRY_ASSIGN(found.recovery, prepare_role(*store_, trigger, plan_.role, refused));
   TRY(guard_databases(*store_));
-  for (const std::string& name : suspects) store_->guard().suspect(name);
+  for (const std::string& name : found.suspects) store_->guard().suspect(name);
+  return {};
+}
+
+Result<void> NodeImpl::create_parts(Role role) {
   observe_store();
   files_ = std::make_unique<NodeFiles>(file_sources());
   parts_ = std::make_unique<NodeParts>(NodeParts{config_, sync_, hostname_, *secrets_, descriptors_, *store_,
@@ -394,7 +451,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     TRY(application_->stop_manually(as_text(reason).starts_with(to_string(restoring)) ? restoring : stopped));
   }
   follows_first_start_ =
-      store_->manifest().empty() || is_hot_restart_;  // its application may still be waiting
+      store_->manifest().empty() || is_hot_restart();  // its application may still be waiting
   if (config_.lease.elects() || config_.write_modes().serves_locks)
     parts_->disk = &disk_.emplace(cluster::real_tasks(), *store_);
   parts_->on_watermark = [this](Watermark watermark) {
@@ -419,18 +476,18 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   // A replica learns the mode from its upstream node. Until then, its own setting decides.
   if (config_.lease.elects() ? sync_.policy().holds_responses() : config_.sync.wait == SyncWait::response)
     gate_.begin_doubt();
-  const Result<void> serving =
-      role == Role::primary ? start_primary(plan) : start_replica(plan, undecided_files);
-  // Log the cause now, because a failed unmount ends the process.
-  if (serving.has_error() && mount_) LOG_WARN("unmounting: {}", serving.error().message);
-  TRY(serving);
+  return {};
+}
+
+void NodeImpl::begin_serving(const Findings& found) {
+  const Role role = found.recovery.role;
   const std::shared_ptr<PrimaryRole> primary = roles_->primary();
-  const std::vector<std::string> held = primary != nullptr && plan.clients_connected
+  const std::vector<std::string> held = primary != nullptr && found.recovery.clients_connected
                                             ? storage::find_held(*store_, mount_->access())
                                             : std::vector<std::string>();
   schedule_maintenance();
   stamper_.start(*store_,
-                 !is_hot_restart_);  // only now, so that a copy is still detected after a failed start
+                 !is_hot_restart());  // only now, so that a copy is still detected after a failed start
   sampler_.start(
       {[this] { return summary(); },
        [this] { return measure_lag(roles_->now()->replicas(), *store_, system_clock().wall_ms()); }});
@@ -444,8 +501,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
                      store_->data_dir() + "/reported-problems", [this] { return observe_cluster(); });
   roles_->serve(*mount_);
   // Before role_changed() begins the backup's term, whose first upload checks the lease.
-  if (elector_ && (is_hot_restart_ || remains_primary_))
-    elector_->resume(inherited_lease_, role == Role::primary);
+  if (plan_.resumes_election) elector_->resume(inherited_lease_, role == Role::primary);
   roles_->on_change([this](const std::shared_ptr<ServingRole>& next) { role_changed(next); });
   notifier_.start(mount_->access());
   if (proxy_) proxy_->serve(*roles_, elector_.get(), gate_);
@@ -461,17 +517,16 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   if (elector_) elector_->start();
   // A request that waits for the quorum locks its directory, so nothing above may wait for such a lock.
   storage::refresh_held(*store_, mount_->access(), held);
-  if (primary != nullptr && (!elector_ || remains_primary_)) primary->start_forwarding(mount_->access());
+  if (primary != nullptr && plan_.term != StartPlan::Term::none) primary->start_forwarding(mount_->access());
   application_->start([this] { return elector_ ? elector_->run_period() : roles_->run_period(); });
   record_->start();
   undo_->start();
   if (alerter_) alerter_->start();
   has_started_ = true;
-  if (!suspects.empty()) maintenance_.schedule("", monotonic_now());
+  if (!found.suspects.empty()) maintenance_.schedule("", monotonic_now());
   LOG_INFO("{} {} serves {} from {}, API on {}", role == Role::primary ? "primary" : "replica", hostname_,
            config_.mountpoint, config_.data_dir,
            http_->port() != 0 ? fmt::format("port {}", http_->port()) : config_.listen);
-  return {};
 }
 
 Result<void> NodeImpl::listen() {
@@ -614,7 +669,7 @@ bool NodeImpl::needs_recovery() const {
 
 // I25. Without an answer, the node goes by what it has learned before.
 Result<void> NodeImpl::check_ownership(const std::function<bool()>& keep_waiting) {
-  if (config_.lease.elects() || config_.is_replica() || !backup_->is_configured() || needs_recovery())
+  if (!asks_backup(setup_, kind_) || !backup_->is_configured() || needs_recovery())
     return owner_guard_->set_cause("");
   const Result<void> checked = backup_->check_ownership(
       [&](const std::string& activity) { return report_wait(activity, keep_waiting); });
@@ -765,7 +820,7 @@ NodeFiles::Sources NodeImpl::file_sources() {
 // clients are still connected. The dead mount is removed first because it holds files open itself.
 Result<void> NodeImpl::fence_orphans() {
   fence_ = std::make_unique<fuse::OrphanFence>(*store_);
-  if (is_hot_restart_) return fence_->resume();
+  if (is_hot_restart()) return fence_->resume();
   TRY(storage::set_wals_immutable(store_->fs_dir(), false));  // undo a forced write stop (I6)
   alone_since_ = monotonic_now();
   TRY(fuse::Mount::clear_mount_point(config_.mountpoint));
@@ -775,36 +830,18 @@ Result<void> NodeImpl::fence_orphans() {
 // I6. If the previous process was the primary, its clients are still writing. They may continue if the lease
 // outlasts the time needed to stop them. Otherwise their WALs are made immutable until their databases are
 // locked (NodeRoles::step_down).
-Result<void> NodeImpl::resume_lease() {
+Result<Mandate> NodeImpl::resume_lease() {
   constexpr auto kStopTime = std::chrono::milliseconds(500);
   inherited_lease_ = lease_state_->lease();
   if (inherited_lease_ && inherited_lease_->epoch < store_->epochs().promised()) inherited_lease_.reset();
-  if (!is_hot_restart_ || store_->last_role() != Role::primary) return {};
-  remains_primary_ = inherited_lease_ && system_clock().now() + kStopTime < inherited_lease_->expires;
-  if (!remains_primary_) {
-    inherited_lease_.reset();  // the lease must not be renewed
-    lease_state_->stop_writers(store_->fs_dir());
-  } else {
+  if (!is_hot_restart() || store_->last_role() != Role::primary) return Mandate::as_configured;
+  if (inherited_lease_ && system_clock().now() + kStopTime < inherited_lease_->expires) {
     TRY(lease_state_->thaw(store_->fs_dir()));
+    return Mandate::inherited_lease;
   }
-  return {};
-}
-
-Result<std::optional<Role>> NodeImpl::take_static_role() {
-  if (config_.lease.elects())
-    return remains_primary_ && !is_hot_restart_ ? Role::primary : std::optional<Role>();
-  const auto lineage = store_->epochs().lineage();
-  const bool has_stepped_down = store_->last_role() == Role::replica && lineage->current() != nullptr &&
-                                lineage->current()->primary == store_->node_id();
-  if (!config_.is_replica() && is_hot_restart_ && has_stepped_down && owner_guard_->reason().empty())
-    ignore_error(owner_guard_->set_cause("it has lost its backup; see its log"),
-                 "the next start asks the store");
-  if (!owner_guard_->reason().empty()) return std::optional(Role::replica);
-  if (!config_.is_replica()) return std::optional(Role::primary);
-  if (config_.backup.follow) return std::optional(Role::replica);
-  TRY_ASSIGN(const net::HostPort host, net::parse_node_url(config_.primary_url));
-  primary_ = {host.host, config_.primary_url, Epoch(0)};
-  return std::optional(Role::replica);
+  inherited_lease_.reset();  // the lease must not be renewed
+  lease_state_->stop_writers(store_->fs_dir());
+  return Mandate::as_configured;
 }
 
 Result<void> NodeImpl::mount(fuse::Observer& observer,
@@ -830,7 +867,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.write_wait = std::chrono::milliseconds(config_.write_wait_ms);
   options.direct_wal = config_.write_modes().direct_wal;
   options.hold_back_writers =
-      roles_->now()->role() == Role::primary && elector_ && !remains_primary_;  // until it is a replica
+      roles_->now()->role() == Role::primary && plan_.term == StartPlan::Term::none;
   options.before_serving = std::move(before_serving);
   TRY_ASSIGN(mount_, fuse::Mount::start(options, observer, *files_, pool_));
   // Start the watcher now. The next steps may use the mount, and if this process then dies together with its
@@ -838,7 +875,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   watch_connection();
   // Until the first stat, the kernel assumes that the mount's root belongs to uid 0, and refuses its owner's
   // chmod.
-  if (!is_hot_restart_) (void)::access(config_.mountpoint.c_str(), X_OK);
+  if (!is_hot_restart()) (void)::access(config_.mountpoint.c_str(), X_OK);
   mount_->on_session_end([fd = ended_.get()] {
     const std::uint64_t one = 1;
     if (::write(fd, &one, sizeof one) != static_cast<ssize_t>(sizeof one))
@@ -854,7 +891,7 @@ Result<void> NodeImpl::begin_static_epoch() {
   const auto lineage = store_->epochs().lineage();
   const bool has_led = lineage->is_static() && lineage->current()->primary == store_->node_id() &&
                        store_->epochs().promised() == lineage->number();
-  if (has_led && is_hot_restart_) return {};
+  if (has_led && is_hot_restart()) return {};
   if (lineage->current() != nullptr && !lineage->is_static())
     LOG_WARN("this node's data is from an elected cluster; no other node may be its primary now");
   Result<void> begun = begin_epoch(*store_, newest_epoch(*store_).next(),
@@ -867,14 +904,15 @@ Result<void> NodeImpl::begin_static_epoch() {
 // Order matters: commits made while the node was down are captured before clients can commit again, and no
 // request is served before the WAL tailer runs.
 Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
-  if (!elector_) TRY(begin_static_epoch());
-  if (remains_primary_) TRY(begin_epoch(*store_, inherited_lease_->epoch, storage::EpochStart::election));
+  using Term = StartPlan::Term;
+  if (plan_.term == Term::static_epoch) TRY(begin_static_epoch());
+  if (plan_.term == Term::inherited_lease) TRY(begin_epoch(*store_, inherited_lease_->epoch, storage::EpochStart::election));
   const Epoch epoch = store_->epochs().adopted();
   const auto role = std::make_shared<PrimaryRole>(*parts_, epoch, plan.clients_connected);
   roles_->begin(role);
   if (elector_) {
     TRY(store_->markers().remove_all(storage::Marker::retained_wal));
-    role->capture().refuse_commits(!remains_primary_);
+    role->capture().refuse_commits(plan_.term == Term::none);
   }
   TRY(role->recover());
   // Clients that are already connected may commit and checkpoint immediately.
@@ -895,8 +933,10 @@ Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan,
   const bool stuck = plan.clients_connected && lease_state_ && lease_state_->frozen();
   TRY(role->serve(mount_->access(), plan.clients_connected, stuck ? &roles_->find_stuck(*mount_) : nullptr));
   storage::add_unused_files_to_manifest(*store_, mount_->access(), undecided_files);
-  if (config_.backup.follow) return role->follow_backup();
-  if (!elector_ && config_.is_replica()) role->follow(primary_);
+  if (plan_.upstream == StartPlan::Upstream::backup) return role->follow_backup();
+  if (plan_.upstream == StartPlan::Upstream::none) return {};
+  TRY_ASSIGN(const net::HostPort host, net::parse_node_url(config_.primary_url));
+  role->follow(cluster::PrimaryInfo{host.host, config_.primary_url, Epoch(0)});
   return {};
 }
 
@@ -1160,7 +1200,7 @@ bool NodeImpl::prepare_for_application() {
   const bool may_promote = config_.promote && elector_ && config_.is_candidate();
   // A hot restart is no new start of the node, and must not move the primary.
   const bool wants_promotion =
-      may_promote && !is_hot_restart_ && elector_->status().state != cluster::ElectionState::leading;
+      may_promote && !is_hot_restart() && elector_->status().state != cluster::ElectionState::leading;
   if (wants_promotion && !run_with_heartbeats([this] { return promotion_.attempt(*elector_); })) return false;
   // Applications that begin together on an empty mount collide while they create their files.
   // `lease.promote` has its own order.
