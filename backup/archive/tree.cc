@@ -90,10 +90,10 @@ Result<bool> apply_objects(ObjectStore& store, const PointObjects& plan, std::in
       if (content.has_error()) return false;
       tree.embedded.merge(content->packs);
       while (tree.points <= object->last) {
-        const Point& point = content->points[tree.points - object->first];
+        Point& point = content->points[tree.points - object->first];
         if (point.origin.time_ms > time_ms) return false;
         tree.last_read = object->info;
-        tree.apply(point, time_ms);
+        tree.apply(std::move(point), time_ms);
         TRY_ASSIGN(const bool is_wanted, goes_on ? goes_on() : Result<bool>(true));
         if (tree.lacks_later_changes || !is_wanted) return false;
       }
@@ -189,10 +189,10 @@ Result<void> visit_kept(ObjectStore& store, std::set<std::uint64_t>& left, std::
     Tree tree{.embedded = std::move(content->packs)};
     for (Point& point : content->points) {
       if (left.empty() || point.identity >= below || (point.update.complete && tree.points != 0)) break;
-      tree.apply(point);
-      tree.generation = point.identity >> 32;
-      tree.points = point.identity & UINT32_MAX;
-      point = {};
+      const std::uint64_t identity = point.identity;
+      tree.apply(std::move(point));
+      tree.generation = identity >> 32;
+      tree.points = identity & UINT32_MAX;
       TRY(visit_if_wanted(tree, left, visit));
     }
   }
@@ -281,10 +281,11 @@ Result<void> read_tree_version(ObjectStore& store, std::uint64_t version, Tree& 
   });
 }
 
-void Tree::apply(const Point& point, std::int64_t time_ms) {
+// A point can list all files, so each part of it is freed as soon as the tree has it.
+void Tree::apply(Point point, std::int64_t time_ms) {
   Contents placed;
-  for (const auto& [path, listed] : point.contents)
-    placed[point.update.entries.at(path).file.digest] = resolve(listed, path, *this);
+  for (auto one = point.contents.begin(); one != point.contents.end(); one = point.contents.erase(one))
+    placed[point.update.entries.at(one->first).file.digest] = resolve(one->second, one->first, *this);
   ++points;
   origin = point.origin;
   CHECK(!point.update.complete || entries.empty());
@@ -294,7 +295,9 @@ void Tree::apply(const Point& point, std::int64_t time_ms) {
   }
   contents.merge(placed);
   std::vector<storage::Digest> replaced;
-  for (const auto& [path, entry] : point.update.entries) {
+  storage::ManifestEntries& changes = point.update.entries;
+  for (auto change = changes.begin(); change != changes.end(); change = changes.erase(change)) {
+    const auto& [path, entry] = *change;
     const auto time = point.times.find(path);
     const std::int64_t changed_ms = time != point.times.end() ? time->second : point.origin.time_ms;
     if (changed_ms > time_ms) {
@@ -397,7 +400,7 @@ Result<Tree> read_complete_point(ObjectStore& store, const PointObject& object) 
             .embedded = std::move(content.packs),
             .first_read = object,
             .last_read = object.info};
-  tree.apply(content.points.front());
+  tree.apply(std::move(content.points.front()));
   return tree;
 }
 

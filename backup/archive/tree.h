@@ -36,7 +36,7 @@ struct Tree {
   /// Identifies the point in the record of a recovery, and in an Inventory. It grows with each point.
   Checksum identity() const { return Checksum(point_number(generation, points)); }
   /// Applies the changes of the next point, up to `time_ms`.
-  void apply(const Point& point, std::int64_t time_ms = kLatestTree);
+  void apply(Point point, std::int64_t time_ms = kLatestTree);
   /// One complete point with this state. It leaves out the files whose content is not listed. It takes the
   /// entries, because a copy can be large.
   Points to_complete_point() &&;

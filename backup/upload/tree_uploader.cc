@@ -287,7 +287,7 @@ Result<void> TreeUploader::begin_generation(std::uint64_t generation, TreeOrigin
   complete.points.front().origin = origin;
   TRY(write_points(remote_, {generation}, complete));
   head_ = {generation};
-  head_.apply(complete.points.front());
+  head_.apply(std::move(complete.points.front()));
   written_ = head_.identity();
   return {};
 }
@@ -318,7 +318,7 @@ Result<void> TreeUploader::append(Points& changes) {
         if (extent.pack != PackId() && !changes.packs.contains(extent.pack)) new_packs_.insert(extent.pack);
   }
   for (auto& [path, content] : point.contents) content = {};  // head_ keeps only the digests
-  head_.apply(point);
+  head_.apply(std::move(point));
   written_ = head_.identity();
   return {};
 }
