@@ -117,6 +117,8 @@ class Table(protect_test.ProtectCase):
         for offset in "+400d", "-400d":
             yield f"a clock that is off by {offset}", both, contextlib.nullcontext(f"LD_PRELOAD=$(echo /usr/lib/*/faketime/libfaketime.so.1) FAKETIME={offset} DONT_FAKE_MONOTONIC=1")
         yield "another writer", both, self.other_writer()
+        for first in 0, requests // 2:
+            yield f"a second server at request {first}", both, self.second_server(first)
         if len(self.names) > 1:
             yield "a member that is down", both, self.member_down()
         step = 1
@@ -143,6 +145,14 @@ class Table(protect_test.ProtectCase):
         self.sh(f"systemd-run --collect --unit writer --property Type=exec --property StandardOutput=append:$(find {DIRECTORY} -name photo) sleep 600")
         yield ""
         self.sh("systemctl stop writer || true")
+
+    @contextlib.contextmanager
+    def second_server(self, first):
+        """Someone rehearses a restore with production's URL and key. If the backup has no running owner, that takes it over until the row's end."""
+        rehearsal = f"mkdir -p /srv/second; sluice protect /srv/second --backup '{self.url}' --backup-key-file /etc/sluice/notes/backup.key -- sleep infinity"
+        with concurrent.futures.ThreadPoolExecutor(1) as second, self.faulty_bucket(functools.partial(second.submit, self.holds, rehearsal), first):
+            yield ""
+        self.sh("[ ! -e /etc/sluice/second/sluice.yml ] || sluice unprotect second; rm -rf /srv/second* /etc/sluice/second /var/lib/sluice-second")
 
     @contextlib.contextmanager
     def member_down(self):
@@ -386,7 +396,7 @@ class VolumeTable(Table):
 
     def adversities(self):
         for row in super().adversities():
-            if not re.search("clock|writer|member", row[0]):  # they concern no process that the command starts
+            if not re.search("clock|writer|member|second", row[0]):  # they concern no process that the command starts
                 yield row
         for victim, kill in (("the service", "pkill -KILL -f '^[^ ]*sluice volumes serve'"), ("a supervisor", "pkill -KILL -o -f '^[^ ]*sluice mount'"),
                              ("a worker", "pkill -KILL -n -f '^[^ ]*sluice mount'")):
