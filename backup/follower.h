@@ -10,7 +10,7 @@
 #include "backup/archive/heartbeat.h"
 #include "backup/archive/history.h"
 #include "backup/archive/tree.h"
-#include "backup/restore/restore_plan.h"
+#include "backup/restore/make_equal.h"
 #include "backup/status.h"
 #include "base/scheduler.h"
 #include "storage/replica/replica.h"
@@ -19,7 +19,7 @@ namespace sluice::backup {
 
 /// Keeps a replica at the latest restore point of a backup, which it only reads (docs/internals/backup.md).
 /// The replica's TXIDs are those of the backup, so a failover is an ordinary change. Thread-safe.
-class Follower {
+class Follower final : private InstallRules {
  public:
   struct Options {
     /// From the start of one poll to the next. 0 selects a second.
@@ -35,7 +35,7 @@ class Follower {
   /// Begins to poll on its own thread. `local` and `replica` outlive it.
   Follower(storage::Store& local, storage::Replica& replica, std::unique_ptr<ObjectStore> remote,
            Options options);
-  ~Follower() { stop(); }
+  ~Follower() override { stop(); }
 
   FollowerStatus status() const EXCLUDES(mutex_);
   /// Downloads all of the database `name` again. With an empty name, compares the files with the backup.
@@ -47,12 +47,6 @@ class Follower {
   void stop();
 
  private:
-  /// What a database lacks of the restore point.
-  struct Change {
-    std::optional<DatabasePoint> point{};  ///< nullopt if the restore point has no such database
-    std::vector<Object> uploads{};  ///< those that lead from the local copy to `point`, if they are known
-  };
-  using Changes = std::map<std::string, Change>;
   struct Failure {
     Error error;
     unsigned count = 0;
@@ -64,18 +58,17 @@ class Follower {
   Result<void> poll() EXCLUDES(mutex_);
   Result<void> read_heartbeat() EXCLUDES(mutex_);
   Result<void> choose_point(const History& history);
-  Result<Changes> find_changes(const Heads& heads) EXCLUDES(mutex_);
-  Result<Change> find_change(const std::string& name, Txid txid, const Heads& heads) const;
-  bool opens_directory_above(const std::string& name) const;
-  Result<void> update_tree(const Changes& changes) EXCLUDES(mutex_);
-  storage::ListedAt listed_at(const std::string& name, const Changes& changes) const EXCLUDES(mutex_);
-  storage::ManifestEntries wanted_entries(const Changes& changes) const EXCLUDES(mutex_);
-  Result<void> install_all(Changes& changes, bool with_content) EXCLUDES(mutex_);
-  Result<void> install(const std::string& name, const Change& change) EXCLUDES(mutex_);
-  Result<void> install_compacted(const std::string& name, Txid txid) EXCLUDES(mutex_);
+  Result<Difference> find_difference(const Heads& heads) EXCLUDES(mutex_);
+  Result<DatabaseChange> find_change(const std::string& name, const Heads& heads) const EXCLUDES(mutex_);
+  Result<DatabaseChange> change_to(const std::string& name, const DatabasePoint& point) const EXCLUDES(mutex_);
+  Installation installation() { return {local_, replica_, *remote_, *this}; }
+  Result<void> install_compacted(const std::string& name) EXCLUDES(mutex_);
   bool is_due(const std::string& name) const EXCLUDES(mutex_);
-  /// Records the outcome of the work on one database. Returns an error that concerns more than that database.
-  Result<void> record_outcome(const std::string& name, const Result<void>& outcome) EXCLUDES(mutex_);
+  Result<void> record_failure(const std::string& name, const Error& error) EXCLUDES(mutex_);
+
+  // InstallRules
+  bool is_wanted(const std::string& path, storage::EntryType type) const override;
+  Result<void> record_outcome(const std::string& name, const Result<void>& outcome) override EXCLUDES(mutex_);
 
   storage::Store& local_;
   storage::Replica& replica_;
@@ -88,12 +81,13 @@ class Follower {
   HistoryCache history_;
   std::pair<std::uint64_t, std::uint64_t> writer_{};  ///< History::cluster and History::epoch
   Versions versions_;                                 ///< of the restore point that it follows
-  std::map<std::string, Txid> installed_;
   Tree tree_;
   std::optional<Checksum> installed_tree_;  ///< Tree::identity()
 
   mutable Mutex mutex_{"Follower"};
   std::set<std::string> damaged_ GUARDED_BY(mutex_);            ///< see fetch_again()
+  std::set<std::string> distrusted_ GUARDED_BY(mutex_);         ///< the same, once a poll has seen them
+  Versions installed_ GUARDED_BY(mutex_);
   std::map<std::string, Failure> failures_ GUARDED_BY(mutex_);  ///< by database; "" stands for the files
   std::string error_ GUARDED_BY(mutex_);                        ///< of the last poll
   std::optional<MonotonicTime> polled_ GUARDED_BY(mutex_);      ///< the start of the last successful poll

@@ -98,14 +98,18 @@ Result<std::vector<Error>> download_files(ObjectStore& remote, const Tree& tree,
   return damage;
 }
 
+Attributes default_attributes(const storage::Store& local) {
+  struct stat root{};
+  (void)confined::stat(local.fs().locate(local.fs_dir()), root);
+  return {root.st_uid, root.st_gid, 0644};
+}
+
 void add_databases(storage::ManifestEntries& entries,
                    const std::map<std::string, std::optional<Attributes>>& databases,
                    const storage::Store& local) {
   using storage::EntryType;
-  struct stat root{};
-  (void)confined::stat(local.fs().locate(local.fs_dir()), root);
   for (const auto& [name, recorded] : databases) {
-    const Attributes attributes = recorded.value_or(Attributes{root.st_uid, root.st_gid, 0644});
+    const Attributes attributes = recorded ? *recorded : default_attributes(local);
     entries.erase(entries.lower_bound(name + "/"), entries.lower_bound(name + "0"));  // '0' follows '/'
     entries[name] = database_entry(attributes);
   }

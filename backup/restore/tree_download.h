@@ -14,8 +14,10 @@ Result<std::vector<Error>> download_files(ObjectStore& remote, const Tree& tree,
                                           storage::ManifestEntries& entries,
                                           FunctionRef<void(std::size_t)> progress);
 
+/// For a database of Litestream, which records none: it belongs to the owner of `local`'s root.
+Attributes default_attributes(const storage::Store& local);
 /// Adds `databases` to the entries of a saved tree, in place of whatever is in their way, with any
-/// directories that the tree lacks. A database without attributes belongs to the owner of `local`'s root.
+/// directories that the tree lacks.
 void add_databases(storage::ManifestEntries& entries,
                    const std::map<std::string, std::optional<Attributes>>& databases,
                    const storage::Store& local);

@@ -18,13 +18,6 @@ namespace {
 constexpr int kAttemptsPerRequest = 3;
 constexpr std::size_t kBackupThreads = 3;
 
-// These limit how long a store can delay an election without delivering newer data. Commits that the
-// candidate then lacks stay in the backup as a pinned restore point, so no data depends on them.
-constexpr auto kCatchUpSilence = std::chrono::seconds(1);
-constexpr auto kCatchUpComparisons = std::chrono::seconds(2);
-constexpr auto kCatchUpStall = std::chrono::seconds(5);  // replaces kCatchUpSilence during a download
-constexpr auto kCatchUpSlice = std::chrono::milliseconds(50);
-
 constexpr Duration kFirstAccessPause = std::chrono::seconds(1);
 
 /// With `needs_writes`, it makes the requests with which a primary begins its term.
@@ -210,6 +203,7 @@ Result<bool> NodeBackup::catch_up(storage::Replica& replica,
                                   const std::function<bool(const std::string&)>& is_wanted,
                                   backup::CatchUp::Scope scope, FunctionRef<Result<void>()> may_continue) {
   using Scope = backup::CatchUp::Scope;
+  constexpr auto kSlice = std::chrono::milliseconds(50);
   const bool may_give_up = scope == Scope::if_quick;
   auto stores = open_stores();
   if (!may_give_up) TRY(stores);
@@ -220,82 +214,35 @@ Result<bool> NodeBackup::catch_up(storage::Replica& replica,
     TRY(storage::drop_all_renames(store_));  // the promotion would complete them
     TRY(unlink_if_exists(store_.fs(), store_.data_dir() + kUnfinishedUndo));  // and that
   }
-  const MonotonicTime began = monotonic_now();
-  const auto is_included = [this, is_wanted](const std::string& name) {
+  const auto is_included = [&](const std::string& name) {
     return is_wanted(name) && !config_.policy.excluded.matches(name) && !pending_->covers(name);
   };
-  std::vector<std::shared_ptr<backup::CatchUp>> sources;
-  for (auto& store : *stores)
-    sources.push_back(std::make_shared<backup::CatchUp>(store_, std::move(store), is_included, scope));
-  Result<bool> changed = false;
-  for (const auto& source : sources) {
-    if (changed.has_value()) {
-      const Result<bool> one = catch_up_from(*source, replica, began, may_give_up, may_continue);
-      if (one.has_error() || *one) changed = one;
-    }
-    source->cancel();
-  }
-  // A destructor waits for its threads, which a hung network file system can block.
-  pool_->post([ended = std::move(sources)]() mutable { ended.clear(); });
-  return changed;
-}
-
-Result<bool> NodeBackup::catch_up_from(backup::CatchUp& source, storage::Replica& replica,
-                                       MonotonicTime began, bool may_give_up,
-                                       FunctionRef<Result<void>()> may_continue) {
-  const auto incomplete = [&source](const Error& error) {
-    return make_error(
-        Errc::unavailable,
-        fmt::format(
-            "this node must not lead without all of {}: {}. If that cannot be repaired, "
-            "`sluice cluster promote --force` leads with what this node has, and loses every later commit",
-            source.url(), error.message));
-  };
   bool changed = false;
-  bool has_installed_all = true;
-  std::uint64_t steps = 0;
-  MonotonicTime found = began;  // the last newer state
-  for (MonotonicTime heard = found;;) {
-    TRY(may_continue());
-    if (auto newer = source.take(deadline_in(kCatchUpSlice))) {
-      const Result<bool> installed =
-          newer->removes_database && !has_installed_all
-              ? make_error(Errc::position,
-                           "it may have been renamed to a database that could not be installed")
-              : backup::install(store_, replica, *newer);
-      changed = changed || installed.has_error() || *installed;  // a failure may be partial
-      heard = found = monotonic_now();
-      if (newer->is_partial && installed.has_error() && installed.error().code == Errc::corrupt) {
-        LOG_INFO("{}: downloading the whole database from {}, because the incremental catch-up failed: {}",
-                 newer->name, source.url(), installed.error().message);
-        source.fetch_whole(std::move(*newer));
-        continue;
-      }
-      if (installed.has_error() && !may_give_up)
-        return incomplete(with_context(newer->name, installed.error()));
-      has_installed_all = has_installed_all && installed.has_value();
-      if (installed.has_error())
-        LOG_WARN("{}: cannot catch up from {}: {}", newer->name, source.url(), installed.error().message);
-      if (installed.has_value() && *installed)
-        LOG_INFO("{}: caught up from {} to {}", newer->name, source.url(),
-                 format_utc(newer->point.timestamp_ms));
-    }
-    const backup::CatchUp::Progress progress = source.progress();
-    if (progress.is_finished && !progress.error) return changed;
-    if (!may_give_up && progress.error) return incomplete(*progress.error);
-    if (!may_give_up) continue;
-    const MonotonicTime now = monotonic_now();
-    if (std::exchange(steps, progress.steps) != progress.steps) heard = now;
-    const bool is_downloading = progress.downloading != 0;
-    if (is_downloading) found = now;
-    const bool has_compared = now - found > kCatchUpComparisons;
-    if (!progress.is_finished && !has_compared &&
-        now - heard < (is_downloading ? kCatchUpStall : kCatchUpSilence))
-      continue;
-    LOG_WARN("leading without all of {}: {}", source.url(),
-             progress.error ? progress.error->message : "the store has not answered in time");
-    return changed;
+  for (auto& store : *stores) {
+    auto remote = std::make_shared<backup::AbandonableStore>(std::move(store));
+    const std::string url = remote->url();
+    backup::CatchUp work(store_, replica, *remote, is_included, scope);
+    std::future<Result<void>> running = std::async(std::launch::async, [&work] { return work.run(); });
+    Result<void> may_go_on = may_continue();
+    while (may_go_on.has_value() && running.wait_for(kSlice) != std::future_status::ready)
+      may_go_on = may_continue();
+    remote->cancel();
+    const Result<void> done = running.get();
+    // The destructor waits for its threads, which a hung network file system can block.
+    pool_->post([ended = std::move(remote)]() mutable { ended.reset(); });
+    TRY(may_go_on);
+    changed = changed || work.has_changed_node();
+    if (done.has_value()) continue;
+    if (!may_give_up)
+      return make_error(
+          Errc::unavailable,
+          fmt::format(
+              "this node must not lead without all of {}: {}. If that cannot be repaired, "
+              "`sluice cluster promote --force` leads with what this node has, and loses every later commit",
+              url, done.error().message));
+    LOG_WARN("leading without all of {}: {}", url, done.error().message);
   }
+  return changed;
 }
 
 void NodeBackup::begin_term(const Term& term) {

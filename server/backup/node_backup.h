@@ -133,8 +133,6 @@ class NodeBackup {
   Result<std::unique_ptr<backup::ObjectStore>> open_store(const backup::Location& location) const;
   Result<std::vector<std::unique_ptr<backup::ObjectStore>>> open_stores() const;
   void check_access(bool is_requested) EXCLUDES(mutex_);
-  Result<bool> catch_up_from(backup::CatchUp& source, storage::Replica& replica, MonotonicTime began,
-                             bool may_give_up, FunctionRef<Result<void>()> may_continue);
   void release(const std::shared_ptr<backup::Destination>& destination) const;
   MonotonicTime stop_deadline() const;
   std::vector<std::string> upload_rest(backup::Destination& destination, MonotonicTime deadline) const;

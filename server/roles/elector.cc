@@ -653,14 +653,7 @@ Result<bool> Elector::catch_up_from_backup(cluster::BackupCatchUp wanted,
   };
   // The backup can have commits that no quorum had.
   if (parts_.gate.is_enabled() && !has_quorum_commits) parts_.gate.begin_doubt();
-  auto databases = parts_.store.list();
-  std::erase_if(databases, [](const auto& database) { return database->deleted(); });
-  TRY_ASSIGN(const bool changed,
-             parts_.backup->catch_up(*replica->databases(), is_wanted, scope, may_continue));
-  // The files come first, so a database that has been deleted since may have been in their way.
-  if (scope != Scope::if_quick && std::ranges::any_of(databases, &storage::Database::deleted))
-    TRY(parts_.backup->catch_up(*replica->databases(), is_wanted, scope, may_continue));
-  return changed;
+  return parts_.backup->catch_up(*replica->databases(), is_wanted, scope, may_continue);
 }
 
 bool Elector::has_uploaded_initial_data() const {

@@ -20,7 +20,7 @@
  * every durable commit of the static primary must survive.
  * -DRESTORE lets node 2 lose its last commit once, to a snapshot with a lower counter than the cluster record has
  * (decision 0018).
- * -DBACKUP, with -DASYNC, adds a backup from which a candidate may catch up (decision 0020).
+ * -DBACKUP, with -DASYNC, adds a backup from which a candidate may catch up (docs/internals/backup.md).
  * -DBROKEN_... omits one rule. The search must then find a violation.
  *
  * Commits are numbered from 1. A database's log is an octal number whose lowest digit is the first commit. */

@@ -1,13 +1,15 @@
-"""The backup is a copy in every election (I7, decision 0020)."""
+"""The backup is a copy in every election (I7, docs/internals/backup.md)."""
 
 import glob
 import os
+import shutil
 import time
 import unittest
 
 import backup_s3_test
 from backup_case import COMPACTING, NO_COMPACTION, BackupCase, add_rows, dump, execute
-from cases import as_root, settled_position, wait_until
+from cases import OTHER_USER, as_root, as_user, settled_position, wait_until
+from files_test import read, write
 from volume_test import members
 
 
@@ -112,6 +114,53 @@ class ReachableStore(LaggingCandidateCase):
         self.sync(self.replica)
         [point] = [one for one in self.backup_status(self.replica)["kept"] if one["name"] == "app.db"]
         self.assertEqual((self.restored("app.db", "--timestamp", point["time"]), self.restored()), (content, before))
+
+
+class CandidateAtTheRestorePoint(LaggingCandidateCase):
+    BACKUP_FLAGS = NO_COMPACTION
+
+    def test_later_uploads_are_kept_and_reported(self):
+        history = self.directory + "/.sluice/history"
+        write(self.primary.path("photo"), b"first")
+        content = add_rows(self.primary.path("app.db"))
+        self.sync(self.primary)
+        with as_root():
+            shutil.copytree(history, self.root + "/history")
+        write(self.primary.path("photo"), b"second")
+        later = add_rows(self.primary.path("app.db"))
+        self.sync(self.primary)
+        self.primary.kill()
+        with as_root():
+            shutil.rmtree(history)
+            os.rename(self.root + "/history", history)
+        self.fail_over()
+        self.assertEqual((dump(self.replica.path("app.db")), read(self.replica.path("photo"))), (content, b"first"))
+        self.sync(self.replica)
+        [point] = self.backup_status(self.replica)["kept"]
+        self.assertEqual((self.restored("app.db", "--timestamp", point["time"]), self.restored()), (later, content))
+
+    def test_opened_directory_does_not_show_rows_whose_deletion_is_missing(self):
+        os.chmod(self.primary.mount, 0o700)
+        os.chmod(self.primary.path("app.db"), 0o644)
+        self.replica.start()
+        before = dump(self.primary.path("app.db"))
+        settled_position(self.primary, self.replica, "app.db")
+        self.replica.stop()
+        self.sync(self.primary)
+        with as_root():
+            known = set(glob.glob(f"{self.directory}/app.db/ltx/*/*.ltx"))
+        execute(self.primary.path("app.db"), "DELETE FROM t")
+        os.chmod(self.primary.mount, 0o755)
+        write(self.primary.path("public"), b"text")
+        self.sync(self.primary)
+        self.primary.kill()
+        with as_root():
+            for path in set(glob.glob(f"{self.directory}/app.db/ltx/*/*.ltx")) - known:
+                os.truncate(path, 200)
+        self.fail_over()
+        self.assertEqual((dump(self.replica.path("app.db")), read(self.replica.path("public"))), (before, b"text"))
+        with as_user(OTHER_USER):
+            self.assertRaises(PermissionError, os.open, self.replica.path("app.db"), os.O_RDONLY)
 
 
 class CandidateBetweenRestorePoints(LaggingCandidateCase):

@@ -399,6 +399,26 @@ class ReturningServer(BucketCase):
         self.assertEqual(self.state(self.first), expected)
         self.assertEqual(sorted(self.lost()), ["new", "removed"])
 
+    def test_takes_the_restore_point_and_keeps_the_later_uploads(self):
+        self.first.stop()
+        other = self.await_lead(self.server())
+        self.change(other, "in the point")
+        self.sluice("backup", "flush", "--url", other.url)
+        expected, history = self.state(other), self.keys("prod/.sluice/history/")
+        for number, key in enumerate(history):
+            self.store.request("GET", "/" + key, "-o", f"{self.root}/history{number}")
+        self.change(other, "later")
+        other.stop()
+        for key in self.keys("prod/.sluice/history/"):
+            self.store.request("DELETE", "/" + key)
+        for number, key in enumerate(history):
+            self.store.request("PUT", "/" + key, "--data-binary", f"@{self.root}/history{number}")
+        self.come_back()
+        self.assertEqual(self.state(self.first), expected)
+        add_rows(self.first.path("app.db"), 1)
+        self.sluice("backup", "flush", "--url", self.first.url)
+        self.assertIn("later-commits-", self.sluice("backup", "list", self.store.url("prod"))[0])
+
     def test_commit_whose_late_upload_was_undone_is_reported(self):
         self.sluice("backup", "flush", "--url", self.first.url)
         objects = self.keys("prod/app.db/")
