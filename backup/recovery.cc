@@ -31,6 +31,8 @@ constexpr std::size_t kRequestsForEachOfMany = 2;
 constexpr std::size_t kManyDatabases = 64;
 constexpr std::uint64_t kManyBytes = 64u << 20;
 
+constexpr const char* kLaterUploadsMarker = "/.takes-later-uploads";
+
 std::vector<std::unique_ptr<Ownership>> ownerships_of(
     const std::vector<std::unique_ptr<ObjectStore>>& remotes, const storage::Store& local,
     const Claimant& claimant) {
@@ -103,6 +105,7 @@ Result<void> place_restored(const storage::Placement& placement, const std::stri
 }
 
 void Recovery::remove_downloads(const storage::Store& local) {
+  ignore_error(unlink_if_exists(local.fs(), local.data_dir() + kLaterUploadsMarker), "only a recovery reads it");
   const auto files = local.fs().list(staging_dir(local));
   if (files.has_error()) return;
   for (const DirEntry& file : *files)
@@ -119,6 +122,10 @@ bool needs_nothing_from(FileSystem& fs, const std::string& data_dir, const std::
   const auto recorded = read_file(fs, data_dir + "/recovered-from", url.size());
   const auto entries = fs.list(data_dir + "/fs");
   return recorded.has_value() && as_text(*recorded) == url && entries.has_value() && !entries->empty();
+}
+
+Result<void> choose_later_uploads(FileSystem& fs, const std::string& data_dir) {
+  return write_file_atomically(fs, data_dir + kLaterUploadsMarker, {});
 }
 
 bool Recovery::is_needed(const storage::Store& local) {
@@ -284,6 +291,8 @@ Result<void> Recovery::choose_moment() {
 // These stores have no other owner, so their uploads stand still. If those are the last point, the node reads
 // them as the latest ones, which it can take from any store. A point belongs to one store.
 Result<void> Recovery::choose_latest_state() {
+  TRY_ASSIGN(const bool was_chosen, local_.fs().exists(local_.data_dir() + kLaterUploadsMarker));
+  takes_later_uploads_ = takes_later_uploads_ || was_chosen;
   // The latest uploads win over any point, because they may have confirmed commits of `sync: backup`.
   Moment newest;
   History newest_history;
@@ -301,7 +310,7 @@ Result<void> Recovery::choose_latest_state() {
     Tree tree;
     TRY_ASSIGN(const Uploads uploads,
                compare_uploads(*newest_store, newest_history, inventories_.at(newest_store), tree));
-    if (uploads != Uploads::ahead || has_damaged_point_) newest = Moment();
+    if (uploads != Uploads::ahead || takes_later_uploads_) newest = Moment();
   }
   set_moment(newest);
   if (moment_.is_latest()) return {};
@@ -324,7 +333,7 @@ Result<void> Recovery::download_moment() {
                                            : done.error().code == Errc::corrupt;
   const bool has_other_way = uses_restore_from() ? !restore_from_->holds_all() : remotes_.size() > 1;
   if (!is_damaged || !has_other_way || !moment_.is_restore_point()) return done;
-  has_damaged_point_ = !uses_restore_from();
+  takes_later_uploads_ = !uses_restore_from();
   const std::string time = format_utc(moment_.time_ms());
   set_moment(Moment());
   return make_error(Errc::position, fmt::format("{} cannot give all of {}; taking the latest state instead",

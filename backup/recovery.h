@@ -38,6 +38,9 @@ Result<void> note_needs_nothing_from(FileSystem& fs, const std::string& data_dir
 /// True if that is recorded, and the data directory still has something.
 bool needs_nothing_from(FileSystem& fs, const std::string& data_dir, const std::string& url);
 
+/// Makes the data directory's next recovery take the latest uploads, even if they are in no restore point.
+Result<void> choose_later_uploads(FileSystem& fs, const std::string& data_dir);
+
 /// Restores all databases onto a node that has none, and the ordinary files unless it has some. It downloads
 /// them to DATA/restore on its own thread, and retries until every store has answered. It leaves the
 /// databases of a large backup for later. An interrupted recovery can be repeated. Thread-safe.
@@ -121,7 +124,7 @@ class Recovery {
   std::vector<ObjectStore*> stores_;  ///< remotes_, or else restore_from_
   std::map<ObjectStore*, Inventory> inventories_;
   Moment moment_;
-  bool has_damaged_point_ = false;  ///< so the latest uploads of all stores take its place
+  bool takes_later_uploads_ = false;  ///< of all stores, because the point is damaged or the user wants them
   storage::ManifestEntries tree_;
   storage::ManifestEntries damaged_files_;      ///< no store has their content
   std::optional<RecoveredStates> tree_states_;  ///< set once tree_ is complete

@@ -3,6 +3,8 @@
 #include "backup/archive/archive.h"
 #include "backup/archive/tree.h"
 #include "backup/owner/owner_watch.h"
+#include "backup/restore/later_commits.h"
+#include "backup/restore/moment.h"
 #include "base/command_text.h"
 #include "base/mounts.h"
 #include "config/environment_file.h"
@@ -11,6 +13,15 @@
 #include "storage/tree/manifest/extended_attributes.h"
 
 namespace sluice::host {
+namespace {
+
+Result<std::unique_ptr<backup::ObjectStore>> open_first_store(const Config& config) {
+  TRY(use_credentials_file(config.backup.credentials_file));
+  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(config.backup.key_file));
+  return backup::open_store(config.backup.locations.front(), kCommandAttempts, keys);
+}
+
+}  // namespace
 
 Result<std::unique_ptr<NodeApi>> LocalMachine::connect(const Instance& instance) {
   NodeArguments arguments;
@@ -47,9 +58,7 @@ Result<bool> LocalMachine::has_backup(const Config& config) {
 }
 
 Result<void> LocalMachine::check_owner_has_ended(const Config& config) {
-  TRY(use_credentials_file(config.backup.credentials_file));
-  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(config.backup.key_file));
-  TRY_ASSIGN(const auto store, backup::open_store(config.backup.locations.front(), kCommandAttempts, keys));
+  TRY_ASSIGN(const auto store, open_first_store(config));
   backup::OwnerWatch watch(*store, system_clock());
   const auto attempt = [&]() -> Result<void> {
     TRY_ASSIGN(const backup::Claim claim, backup::read_claim(*store));
@@ -61,10 +70,18 @@ Result<void> LocalMachine::check_owner_has_ended(const Config& config) {
   });
 }
 
+Result<std::optional<std::int64_t>> LocalMachine::point_before_later_uploads(const Config& config) {
+  TRY_ASSIGN(const auto store, open_first_store(config));
+  TRY_ASSIGN(const auto history, backup::if_intact(backup::read_history(*store)));
+  const backup::Moment last = history ? backup::Moment::latest(*history, {}) : backup::Moment();
+  if (!history || last.is_latest()) return std::optional<std::int64_t>();
+  backup::Tree tree;
+  TRY_ASSIGN(const backup::Uploads uploads, backup::compare_uploads(*store, *history, {}, tree));
+  return uploads == backup::Uploads::ahead ? std::optional(last.time_ms()) : std::nullopt;
+}
+
 Result<backup::Settings> LocalMachine::stored_settings(const Config& config) {
-  TRY(use_credentials_file(config.backup.credentials_file));
-  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(config.backup.key_file));
-  TRY_ASSIGN(const auto store, backup::open_store(config.backup.locations.front(), kCommandAttempts, keys));
+  TRY_ASSIGN(const auto store, open_first_store(config));
   backup::Tree tree;
   TRY(backup::read_tree(*store, backup::kLatestTree, tree));
   const auto settings = backup::read_settings(

@@ -27,6 +27,8 @@ class Machine {
   virtual Result<bool> has_backup(const Config& config) = 0;
   /// Fails if the owner of that backup is running. Waits until that is known.
   virtual Result<void> check_owner_has_ended(const Config& config) = 0;
+  /// The time of that backup's last restore point, if it has later uploads.
+  virtual Result<std::optional<std::int64_t>> point_before_later_uploads(const Config& config) = 0;
   /// The application's latest settings in that backup.
   virtual Result<backup::Settings> stored_settings(const Config& config) = 0;
   /// Asks the member at `url` for the "UID:GID" of its service, with the secrets of `config`.
@@ -42,6 +44,7 @@ class LocalMachine : public Machine {
   Result<void> announce(Step step, const Config& config) override;
   Result<bool> has_backup(const Config& config) override;
   Result<void> check_owner_has_ended(const Config& config) override;
+  Result<std::optional<std::int64_t>> point_before_later_uploads(const Config& config) override;
   Result<backup::Settings> stored_settings(const Config& config) override;
   Result<std::string> service_user_of(const std::string& url, const Config& config) override;
 

@@ -327,6 +327,17 @@ Result<void> observe_installed_node(Machine& machine, const Instance& instance, 
   return {};
 }
 
+/// Returns true if the user wants the uploads after the last restore point.
+Result<bool> choose_state(Machine& machine, const ProtectArguments& a, const Config& config) {
+  TRY_ASSIGN(const auto point_ms, machine.point_before_later_uploads(config_for_checks(config, a)));
+  if (!point_ms) return false;
+  print_line(fmt::format(
+      "The last complete state is of {}. The backup has later commits, which may refer to files that never "
+      "arrived. It keeps both states.",
+      format_utc(*point_ms)));
+  return !a.is_confirmed && !a.is_dry_run && ask_user("Start with the later commits?") == true;
+}
+
 }  // namespace
 
 Result<void> protect(Machine& machine, ProtectArguments a) {
@@ -376,8 +387,11 @@ Result<void> protect(Machine& machine, ProtectArguments a) {
                    ? read_text_file(aside_record(instance))
                    : ProtectedDirectory(config.mountpoint, config.data_dir).choose_place_aside());
   }
-  if (facts.has_backup && !facts.has_node_data && facts.is_alone)
-    print_line("the data will come from the latest state in " + facts.backup_url);
+  if (facts.has_backup && !facts.has_node_data && facts.is_alone) {
+    TRY_ASSIGN(a.takes_later_uploads, choose_state(machine, a, config));
+    print_line(fmt::format("the data will come from the latest {} in {}",
+                           a.takes_later_uploads ? "uploads" : "state", facts.backup_url));
+  }
   TRY(ProtectSteps(machine, a, config, place_aside).run(plan));
   if (!facts.is_alone && !a.is_dry_run)
     print_line(fmt::format("This node has started. Once all have, {} shows the primary.",

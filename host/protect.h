@@ -12,6 +12,7 @@ struct ProtectArguments : SetupArguments {
   std::string key_file;
   std::string new_config_text;         ///< if set, it replaces the sluice.yml of an existing instance
   backup::Settings restored_settings;  ///< the files that a new machine gets
+  bool takes_later_uploads = false;    ///< instead of the last restore point
   bool is_confirmed = false;           ///< by --yes
   bool is_dry_run = false;
 };

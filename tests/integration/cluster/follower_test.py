@@ -123,7 +123,7 @@ class Follower(FollowerCase):
             shutil.copytree(self.directory + "/.sluice/history", self.root + "/history")
         primary.start()
         write(primary.path("f"), b"new")
-        add_rows(primary.path("a.db"))
+        later = add_rows(primary.path("a.db"))
         primary.stop()
         with as_root():
             shutil.rmtree(self.directory + "/.sluice/history")
@@ -131,11 +131,21 @@ class Follower(FollowerCase):
         follower = self.follower()
         follower.wait_ready()
         self.sluice("restore", "--all", "-o", restored := self.output(), self.url())
+        with as_root():
+            shutil.copytree(self.directory, self.root + "/saved")
         self.wipe(primary)
         primary.start()
         for root in follower.mount, restored, primary.mount:
             with self.subTest(root), as_root():
                 self.assertEqual(({name: dump(f"{root}/{name}") for name in contents}, read(f"{root}/f")), (contents, b"old"))
+        primary.stop()
+        self.wipe(primary)
+        with as_root():
+            shutil.rmtree(self.directory)
+            os.rename(self.root + "/saved", self.directory)
+            write(primary.data + "/.takes-later-uploads", b"")  # as `sluice protect` does if the user wants them
+        primary.start()
+        self.assertEqual((dump(primary.path("a.db")), read(primary.path("f"))), (later, b"new"))
 
     def test_idle_databases_cost_no_request(self):
         primary = self.backed_up()

@@ -3,6 +3,7 @@
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
+#include <pty.h>
 
 #include "backup/store/keys.h"
 #include "process/services.h"
@@ -51,6 +52,10 @@ class ModelMachine final : public Machine, public Systemd {
   Result<bool> has_backup(const Config&) override {
     TRY(faults.at("has_backup"));
     return !backup.empty();
+  }
+  Result<std::optional<std::int64_t>> point_before_later_uploads(const Config&) override {
+    TRY(faults.at("point_before_later_uploads"));
+    return point_before_uploads;
   }
   Result<backup::Settings> stored_settings(const Config&) override {
     TRY(faults.at("stored_settings"));
@@ -140,6 +145,7 @@ class ModelMachine final : public Machine, public Systemd {
   Faults faults;
   std::string backup;  ///< its content of `data`
   backup::Settings settings;
+  std::optional<std::int64_t> point_before_uploads;
   bool service_runs = true;
   bool node_runs = false;
   bool fails_in_mount = false;
@@ -267,6 +273,29 @@ TEST(Protect, RestoresAlthoughTheServiceWritesItsFirstFileAtItsStop) {
   protect(machine, a).value();
   EXPECT_EQ(machine.served(), "restored");
   EXPECT_EQ(content_of(machine.directory + ".before-restore/data"), "fresh");
+}
+
+TEST(Protect, TakesLaterUploadsOnlyIfTheUserTypesYes) {
+  for (const std::string answer : {"yes\n", "no\n", "--yes"}) {
+    SCOPED_TRACE(answer);
+    ModelMachine machine;
+    machine.backup = "restored";
+    machine.point_before_uploads = 1'800'000'000'000;
+    ProtectArguments a = machine.arguments();
+    a.key_file = machine.root() + "/key";
+    a.is_confirmed = answer == "--yes";
+    backup::generate_key(a.key_file, backup::KeyFile::create).value();
+    int keyboard = -1;
+    int terminal = -1;
+    ASSERT_EQ(::openpty(&keyboard, &terminal, nullptr, nullptr, nullptr), 0);
+    const UniqueFd ends[] = {UniqueFd(keyboard), UniqueFd(terminal)};
+    const UniqueFd input(::dup(STDIN_FILENO));
+    ASSERT_EQ(::write(keyboard, answer.data(), answer.size()), std::ssize(answer));
+    ::dup2(terminal, STDIN_FILENO);
+    EXPECT_TRUE(protect(machine, a).has_value());
+    ::dup2(input.get(), STDIN_FILENO);
+    EXPECT_EQ(path_exists(machine.instance.data_dir() + "/.takes-later-uploads"), answer == "yes\n");
+  }
 }
 
 TEST(Protect, RefusesARepetitionWithAnotherRetention) {
