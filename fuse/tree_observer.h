@@ -43,9 +43,13 @@ enum class Publication {
   periodic,  ///< a program still has it open, and nothing waits for the quorum
   paced,     ///< a program has written much, and waits until the quorum has all files
   closed,    ///< also for a rename. The caller waits for the quorum if each call does (TreeQuorum::Waits)
+  released,  ///< like `closed`, but no call waits, so the next writer may have begun to rewrite it
   synced,  ///< the caller waits until this disk and the quorum have all files, even if this one is unchanged
   withdrawn,  ///< a replica undoes the emptying of the file, and the outcome is Published::read_only
 };
+inline bool is_awaited(Publication occasion) {
+  return occasion != Publication::periodic && occasion != Publication::released;
+}
 inline bool is_open(Publication occasion) {
   return occasion == Publication::periodic || occasion == Publication::paced;
 }

@@ -46,7 +46,9 @@ Published PrimaryTree::publish(const storage::FilePtr& file, Publication occasio
   storage::MountAccess* const mount = context_.access.load();
   if (access() == TreeAccess::ending || mount == nullptr) return Published::no_primary;
   storage::FileTable& table = context_.store.files();
-  const auto taken = options_.recorder->publish(file, is_open(occasion), {context_.store, mount});
+  using enum storage::OpenFileRule;
+  const auto taken = options_.recorder->publish(file, is_open(occasion), {context_.store, mount},
+                                                is_awaited(occasion) ? all : unless_half_saved);
   if (taken.has_error())
     return taken.error().code == Errc::no_space ? Published::no_space : Published::failed;
   // A file that was in Place::replaced has been copied to a new inode, which has the names.
@@ -57,6 +59,7 @@ Published PrimaryTree::publish(const storage::FilePtr& file, Publication occasio
       return Published::yes;
     case Publication::paced:
       return options_.quorum != nullptr ? replicate(names) : Published::yes;
+    case Publication::released:
     case Publication::closed: {
       const bool waits = quorum_ != nullptr && !names.empty() && quorum_->needs_quorum(names.front());
       if (waits && quorum_->await_manifest(names) != 0) return Published::not_durable;

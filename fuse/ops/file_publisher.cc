@@ -13,9 +13,8 @@ constexpr auto kPublicationAge = std::chrono::seconds(2);
 constexpr auto kPublicationInterval = std::chrono::milliseconds(500);
 /// After a pause this long, closed files are published at once. Many of them then share one update.
 constexpr auto kWritePause = std::chrono::milliseconds(20);
-/// An open file that is being rewritten may be half saved, so the timer holds it back for this long.
-constexpr auto kLongestRewrite = std::chrono::seconds(10);
-/// Such a file may use this many windows, so that its writer is rarely paced in the middle of a save.
+/// A file that is being rewritten may use this many windows, so that its writer is rarely paced in the middle
+/// of a save.
 constexpr std::uint64_t kWindowsOfRewrite = 16;
 
 }  // namespace
@@ -169,7 +168,7 @@ void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file
     p_.store->files().apply(view, storage::FileEvent::must_resend);  // as a closed version
     return timer_.schedule("", deadline_in(kWritePause));
   }
-  dispatcher_.post([this, file] { publish_now(file->tracked, Publication::closed); }, &pool_);
+  dispatcher_.post([this, file] { publish_now(file->tracked, Publication::released); }, &pool_);
 }
 
 // A failover keeps what was published last, and many programs cannot read a file that they had half saved.
@@ -178,7 +177,7 @@ void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file
 bool FilePublisher::awaits_end_of_rewrite(const std::map<storage::FilePtr, NodeView>& writers) const {
   const storage::FileTable& table = p_.store->files();
   const auto is_named = [&table](const storage::FilePtr& file) { return !table.view(file).names.empty(); };
-  if (std::ranges::any_of(table.changed_files(kLongestRewrite), is_named)) return false;
+  if (std::ranges::any_of(table.changed_files(storage::kLongestRewrite), is_named)) return false;
   return std::ranges::any_of(writers, [&](const auto& writer) {
     return is_named(writer.first) && table.is_being_rewritten(writer.first);
   });
@@ -207,7 +206,7 @@ void FilePublisher::publish_changed_files() {
       // No call waits, so the other node has won.
       if (!files_with_writers().contains(file)) table.apply(view, storage::FileEvent::writes_dropped);
     } else if (!is_published(file)) {
-      publish_now(file, Publication::closed);
+      publish_now(file, Publication::released);
     }
   }
   const bool awaits_pause = !closes_publish && paused_at > monotonic_now();

@@ -115,8 +115,13 @@ Published FileForwarder::send_file(const View& own, Publication occasion) {
 
   // 2. Take a version, and send it. The file is now `publishing`.
   const std::uint64_t generation = primary_.generation();
-  const Result<View> taken = table_.take_version(file, is_open(occasion));
+  const auto holds_back = [&](const std::string& name) {
+    const storage::MountAccess* const access = replica_.access();
+    return occasion == Publication::released && access != nullptr && access->is_being_written(name);
+  };
+  const Result<View> taken = table_.take_version_unless_half_saved(file, is_open(occasion), holds_back);
   if (taken.has_error()) return Published::failed;
+  if (taken->file == nullptr) return Published::yes;  // the next writer's close publishes it
   const Reply reply = send_version(*taken, occasion != Publication::periodic);
 
   // 3. Wait until this node's manifest shows the outcome. Until then, no response would wait for the version,

@@ -198,11 +198,11 @@ void ManifestRecorder::sync() const {
 }
 
 Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_open,
-                                                  const Placement& placement) const {
+                                                  const Placement& placement, OpenFileRule rule) const {
   CHECK(file != nullptr);
   FileTable& table = store_.files();
   if (!table.view(file).names.empty()) {
-    TRY_ASSIGN(FileTable::View published, publish_with_others(file, is_open, placement.access));
+    TRY_ASSIGN(FileTable::View published, publish_with_others(file, is_open, placement.access, rule));
     if (!table.view(file).names.empty() || published.file != nullptr) return published;
   }
   const FileTable::PublicationLock publishing(table, file);
@@ -266,6 +266,9 @@ Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own
   if (rule == OpenFileRule::unless_rewritten) std::erase_if(files, is_open_copy);
   if (rule == OpenFileRule::unless_rewritten && std::ranges::any_of(files, is_half_saved))
     std::erase_if(files, is_still_open);
+  const auto holds_back = [&](const std::string& name) {
+    return rule == OpenFileRule::unless_half_saved && is_being_written(name);
+  };
   Result<FileTable::View> published = FileTable::View();
   std::vector<FilePtr> taken;
   std::vector<FileTable::View> closed;
@@ -275,7 +278,7 @@ Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own
       published = errno_error("publish a discarded file", EIO);
     if (before.names.empty() || !before.needs_publication(file != own || is_open)) continue;
     const bool has_writer = file == own ? is_open : has_writers(file);
-    const Result<FileTable::View> version = take_version(file, has_writer);
+    const Result<FileTable::View> version = take_version(file, has_writer, holds_back);
     if (file == own) published = version;
     if (version.has_error() || version->file == nullptr) continue;
     taken.push_back(file);
@@ -286,17 +289,19 @@ Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own
   return published;
 }
 
-Result<FileTable::View> ManifestRecorder::take_version(const FilePtr& file, bool is_open) const {
+Result<FileTable::View> ManifestRecorder::take_version(
+    const FilePtr& file, bool is_open, FunctionRef<bool(const std::string&)> holds_back) const {
   FileTable& table = store_.files();
   const FileTable::View before = table.view(file);
   // Another node's version may have replaced it just now. Its writes stay, for decide_publication().
   if (before.names.empty()) return FileTable::View();
   if (!is_ordinary_file(store_, before.names.front())) {
-    if (table.view(file).names != before.names) return take_version(file, is_open);  // it has just moved
+    if (table.view(file).names != before.names)
+      return take_version(file, is_open, holds_back);  // it has just moved
     table.apply(before, FileEvent::no_longer_ordinary);
     return FileTable::View();
   }
-  auto taken = table.take_version(file, is_open);
+  auto taken = table.take_version_unless_half_saved(file, is_open, holds_back);
   const std::vector<std::string> names = table.view(file).names;
   if (taken.has_error() && names.empty()) return FileTable::View();  // it was removed meanwhile
   if (taken.has_error())

@@ -10,8 +10,9 @@ namespace sluice::storage {
 /// Which of the files that programs have open for writing a publication includes.
 enum class OpenFileRule {
   all,
-  unless_rewritten,  ///< none while one of them is being rewritten, because they may be half saved;
-                     ///< and no complete copy of a database, which is about to become one
+  unless_rewritten,   ///< none while one of them is being rewritten, because they may be half saved;
+                      ///< and no complete copy of a database, which is about to become one
+  unless_half_saved,  ///< all but those that are being rewritten when their version would be taken
 };
 
 /// Each call reads the current state of the tree, so calls may be repeated or reordered. An unreadable path
@@ -35,7 +36,8 @@ class ManifestRecorder {
   /// Publishes the present content of `file` and of all other changed files (I18), and blocks while they are
   /// hashed. `placement` is for a file in Place::replaced. Returns the published version for
   /// FileEvent::confirmed, or an empty View if there was nothing to publish.
-  Result<FileTable::View> publish(const FilePtr& file, bool is_open, const Placement& placement) const;
+  Result<FileTable::View> publish(const FilePtr& file, bool is_open, const Placement& placement,
+                                  OpenFileRule rule = OpenFileRule::all) const;
   /// Publishes every write that has ended before the call (I18). It leaves out a file that cannot be read, or
   /// that has no name. The caller may hold a commit lock.
   void publish_all(const MountAccess& access, OpenFileRule rule = OpenFileRule::all) const;
@@ -54,7 +56,8 @@ class ManifestRecorder {
   void record(const std::vector<std::string>& paths, Depth depth) const;
   Result<FileTable::View> publish_with_others(const FilePtr& own, bool is_open, const MountAccess* access,
                                               OpenFileRule rule = OpenFileRule::all) const;
-  Result<FileTable::View> take_version(const FilePtr& file, bool is_open) const;
+  Result<FileTable::View> take_version(const FilePtr& file, bool is_open,
+                                       FunctionRef<bool(const std::string&)> holds_back) const;
   void record_names(const std::vector<FilePtr>& files) const;
   bool record_directory_move(const DirectoryMove& move) const;
   void record_locked(const std::vector<std::string>& paths, Depth depth) const;

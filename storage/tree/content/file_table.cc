@@ -480,6 +480,11 @@ ContentPtr FileTable::add_reader(const FilePtr& file, std::uint64_t size) {
 }
 
 Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_open) {
+  return take_version_unless_half_saved(file, is_open, [](const std::string&) { return false; });
+}
+
+Result<FileTable::View> FileTable::take_version_unless_half_saved(
+    const FilePtr& file, bool is_open, FunctionRef<bool(const std::string&)> is_open_for_writing) {
   std::shared_ptr<const UniqueFd> descriptor;  // if this is its last user, it closes without the mutex
   Revision former;
   FileVersion version{.is_open = is_open};
@@ -488,7 +493,12 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
   bool has_name = false;
   {
     MutexLock no_writes(file->writes_);
+    const bool is_half_saved =
+        is_being_rewritten(file) && std::ranges::any_of(view(file).names, is_open_for_writing);
     MutexLock lock(mutex_);
+    if (const auto since = changed_.find(file);
+        is_half_saved && since != changed_.end() && monotonic_now() < since->second + kLongestRewrite)
+      return View();
     has_name = !file->names_.empty();
     descriptor = file->descriptor_.lock();
     const int fd = descriptor != nullptr ? descriptor->get() : -1;

@@ -41,6 +41,9 @@ inline constexpr const char* kRefusalRemedy =
     "place or lock them. Keep the file on each node with --local, store its data in the database, or run the "
     "application with --run-on primary";
 
+/// An open file that is being rewritten may be half saved. If nobody waits for it, it is held back this long.
+inline constexpr auto kLongestRewrite = std::chrono::seconds(10);
+
 /// What a client's write does to the file as a whole.
 enum class Edit {
   modification,  ///< it builds on the published content, and is valid only while that is the present version
@@ -232,6 +235,11 @@ class FileTable {
   /// its publication_mutex(). The file is then in State::publishing until FileEvent::confirmed. The version
   /// is on disk, or the next sync() includes it.
   Result<View> take_version(const FilePtr& file, bool is_open) EXCLUDES(mutex_);
+  /// The same, but returns an empty View for a file that a writer has been rewriting for less than
+  /// kLongestRewrite. No write comes between that test and the version. `is_open_for_writing` gets a name.
+  Result<View> take_version_unless_half_saved(const FilePtr& file, bool is_open,
+                                              FunctionRef<bool(const std::string&)> is_open_for_writing)
+      EXCLUDES(mutex_);
   /// Sets the file's version without hashing. Keeps the file's Content, or creates one from its bytes.
   View set_version(const FilePtr& file, const FileVersion& version) EXCLUDES(mutex_);
   /// Like set_version(), for a caller that has found the content of `version` in the file. Does nothing if a

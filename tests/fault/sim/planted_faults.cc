@@ -13,10 +13,13 @@ Result<void> wrapped_sync(FileTable* table) {
   return planted == Plant::unsynced_files ? Result<void>() : real_sync(table);
 }
 
-WRAP(Result<FileTable::View>, take_version, (FileTable*, const storage::FilePtr&, bool),
-     "_ZN6sluice7storage9FileTable12take_versionERKSt10shared_ptrINS0_11TrackedFileEEb");
-Result<FileTable::View> wrapped_take_version(FileTable* table, const storage::FilePtr& file, bool is_open) {
-  Result<FileTable::View> taken = real_take_version(table, file, is_open);
+using NameTest = FunctionRef<bool(const std::string&)>;
+WRAP(Result<FileTable::View>, take_version, (FileTable*, const storage::FilePtr&, bool, NameTest),
+     "_ZN6sluice7storage9FileTable30take_version_unless_half_savedERKSt10shared_ptrINS0_11TrackedFileEEbNS_"
+     "11FunctionRefIFbRKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEEEE");
+Result<FileTable::View> wrapped_take_version(FileTable* table, const storage::FilePtr& file, bool is_open,
+                                             NameTest holds_back) {
+  Result<FileTable::View> taken = real_take_version(table, file, is_open, holds_back);
   if (planted == Plant::early_publication && taken.has_value() && !is_open)
     table->apply(*taken, storage::FileEvent::confirmed);
   return taken;

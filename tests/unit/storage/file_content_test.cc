@@ -233,5 +233,22 @@ TEST(FileEvents, OutdatedViewDropsNoLaterWrite) {
   }
 }
 
+TEST(FileContent, UnawaitedPublicationSkipsAFileThatItsWriterHasEmptied) {
+  Copy copy;
+  const auto resize = [&copy](off_t size, std::uint64_t from) {
+    return copy.write({from, kEndOfFile}, [&] { return ::ftruncate(copy.fd.get(), size); });
+  };
+  const auto takes_version = [&copy](bool has_writer) {
+    const auto is_open = [has_writer](const std::string&) { return has_writer; };
+    return copy.table.take_version_unless_half_saved(copy.file, false, is_open)->file != nullptr;
+  };
+  ASSERT_EQ(resize(100, 0), 0);
+  EXPECT_TRUE(takes_version(true));
+  ASSERT_EQ(resize(0, 0), 0);
+  EXPECT_FALSE(takes_version(true));
+  EXPECT_TRUE(copy.table.view(copy.file).has_changed());
+  EXPECT_TRUE(takes_version(false));
+}
+
 }  // namespace
 }  // namespace sluice::storage
