@@ -110,14 +110,15 @@ Result<std::vector<std::string>> CatchUp::unseen_names(bool includes_all) {
   if (moment_.is_restore_point()) {
     for (const auto& [name, version] : moment_.versions()) names.push_back(name);
   } else {
-    TRY_ASSIGN(names, find_archives(remote_, [this](const std::string& name) { return own_state(name).commit != 0; }));
+    TRY_ASSIGN(names, find_archives(remote_,
+                                    [this](const std::string& name) { return own_state(name).commit != 0; }));
     for (const auto& [name, end] : inventory_) names.push_back(name);
   }
   for (const auto& [name, own] : databases_)
     if (own.commit != 0) names.push_back(name);
   std::erase_if(names, [&](const std::string& name) {
-    return name.empty() || storage::check_database_name(name).has_error() || !(includes_all || includes_(name)) ||
-           !seen_.insert(name).second;
+    return name.empty() || storage::check_database_name(name).has_error() ||
+           !(includes_all || includes_(name)) || !seen_.insert(name).second;
   });
   return names;
 }
@@ -131,7 +132,8 @@ Result<void> CatchUp::compare_all(const std::vector<std::string>& names, const s
     if (found.has_error()) {
       difference_.stuck.insert(names[i]);
     } else if (std::optional<DatabaseChange>& change = *found;
-               change && (only == nullptr || (!change->is_deletion() && only->contains(change->end.identity)))) {
+               change &&
+               (only == nullptr || (!change->is_deletion() && only->contains(change->end.identity)))) {
       difference_.databases.emplace(names[i], std::move(*change));
     }
     return {};
@@ -199,8 +201,11 @@ Result<std::optional<DatabaseChange>> CatchUp::find_change(const std::string& na
                         .version = point->txid};
   if (takes_rights(name, origin)) change.rights = origin.attributes;
   TRY_ASSIGN(const bool continues, find_base(name, *point, change));
-  change.history = storage::History{
-      numbers_.promised, local_.node_id(), continues ? std::optional(own_state(name).pos) : std::nullopt, {}, {}};
+  change.history = storage::History{numbers_.promised,
+                                    local_.node_id(),
+                                    continues ? std::optional(own_state(name).pos) : std::nullopt,
+                                    {},
+                                    {}};
   return std::optional(std::move(change));
 }
 
@@ -271,7 +276,8 @@ bool CatchUp::is_newer(const std::string& name, const DatabasePoint& point) cons
 bool CatchUp::takes_rights(const std::string& name, const Origin& origin) const {
   const DatabaseState own = own_state(name);
   const Attributes& rights = origin.attributes;
-  if (own.commit == 0 || own.identity != rights.identity || prevails(origin.cluster, origin.epoch)) return true;
+  if (own.commit == 0 || own.identity != rights.identity || prevails(origin.cluster, origin.epoch))
+    return true;
   const storage::ManifestEntry listed = local_.manifest().find(name);
   return listed.type == storage::EntryType::database && !listed.listed_at.is_after(own) &&
          listed.uid == rights.uid && listed.gid == rights.gid && (rights.mode & ~listed.mode) == 0;

@@ -223,20 +223,28 @@ Result<void> Follower::choose_point(const History& history) {
 }
 
 bool Follower::is_wanted(const std::string& path, storage::EntryType type) const {
-  const auto is_database = [this](const std::string& name) { return !name.empty() && versions_.contains(name); };
+  const auto is_database = [this](const std::string& name) {
+    return !name.empty() && versions_.contains(name);
+  };
   if (is_database(path) != (type == storage::EntryType::database)) return false;
   if (type == storage::EntryType::file && is_database(storage::side_file_base(path))) return false;
   return options_.is_wanted(path, type == storage::EntryType::directory);
 }
 
 Result<Difference> Follower::find_difference(const Heads& heads) {
-  const auto is_followed = [this](const std::string& name) { return is_wanted(name, storage::EntryType::database); };
+  const auto is_followed = [this](const std::string& name) {
+    return is_wanted(name, storage::EntryType::database);
+  };
   Difference difference{.version = {Epoch(0), local_.manifest().version().sequence + 1}};
   for (const auto& database : local_.list()) {
     const DatabaseState own = database->state();
     if (own.commit == 0 || is_followed(database->name())) continue;
-    difference.databases[database->name()].end = {
-        {own.pos.txid.next(), kEmptyChecksum}, Epoch(0), own.page_size, 0, local_.clock().wall_ms(), own.identity};
+    difference.databases[database->name()].end = {{own.pos.txid.next(), kEmptyChecksum},
+                                                  Epoch(0),
+                                                  own.page_size,
+                                                  0,
+                                                  local_.clock().wall_ms(),
+                                                  own.identity};
   }
   std::vector<std::string> behind;
   {
@@ -258,7 +266,8 @@ Result<Difference> Follower::find_difference(const Heads& heads) {
     return {};
   }));
   for (auto&& [name, change] : std::views::zip(behind, found))
-    change ? void(difference.databases.emplace(name, std::move(*change))) : void(difference.stuck.insert(name));
+    change ? void(difference.databases.emplace(name, std::move(*change)))
+           : void(difference.stuck.insert(name));
   // A database that comes or goes can take a name from a file, or free one.
   const bool changes_names = std::ranges::any_of(difference.databases, [this](const auto& one) {
     return one.second.is_deletion() || !local_.is_logged(one.first);
@@ -328,7 +337,8 @@ Result<void> Follower::install_compacted(const std::string& name) {
   TRY_ASSIGN(const auto database, replica_.database(name));
   std::vector<Object> points = catalog.points();
   std::erase_if(points, [&](const Object& point) {
-    return point.level == 0 || point.max >= Txid(versions_.at(name).id) || point.max <= database->logged().txid;
+    return point.level == 0 || point.max >= Txid(versions_.at(name).id) ||
+           point.max <= database->logged().txid;
   });
   if (points.empty()) return {};
   TRY_ASSIGN(const DatabasePoint point, archive.read_point(points.back()));

@@ -60,7 +60,8 @@ class Follower final : private InstallRules {
   Result<void> choose_point(const History& history);
   Result<Difference> find_difference(const Heads& heads) EXCLUDES(mutex_);
   Result<DatabaseChange> find_change(const std::string& name, const Heads& heads) const EXCLUDES(mutex_);
-  Result<DatabaseChange> change_to(const std::string& name, const DatabasePoint& point) const EXCLUDES(mutex_);
+  Result<DatabaseChange> change_to(const std::string& name, const DatabasePoint& point) const
+      EXCLUDES(mutex_);
   Installation installation() { return {local_, replica_, *remote_, *this}; }
   Result<void> install_compacted(const std::string& name) EXCLUDES(mutex_);
   bool is_due(const std::string& name) const EXCLUDES(mutex_);
@@ -85,8 +86,8 @@ class Follower final : private InstallRules {
   std::optional<Checksum> installed_tree_;  ///< Tree::identity()
 
   mutable Mutex mutex_{"Follower"};
-  std::set<std::string> damaged_ GUARDED_BY(mutex_);            ///< see fetch_again()
-  std::set<std::string> distrusted_ GUARDED_BY(mutex_);         ///< the same, once a poll has seen them
+  std::set<std::string> damaged_ GUARDED_BY(mutex_);     ///< see fetch_again()
+  std::set<std::string> distrusted_ GUARDED_BY(mutex_);  ///< the same, once a poll has seen them
   Versions installed_ GUARDED_BY(mutex_);
   std::map<std::string, Failure> failures_ GUARDED_BY(mutex_);  ///< by database; "" stands for the files
   std::string error_ GUARDED_BY(mutex_);                        ///< of the last poll

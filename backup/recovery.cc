@@ -105,7 +105,8 @@ Result<void> place_restored(const storage::Placement& placement, const std::stri
 }
 
 void Recovery::remove_downloads(const storage::Store& local) {
-  ignore_error(unlink_if_exists(local.fs(), local.data_dir() + kLaterUploadsMarker), "only a recovery reads it");
+  ignore_error(unlink_if_exists(local.fs(), local.data_dir() + kLaterUploadsMarker),
+               "only a recovery reads it");
   const auto files = local.fs().list(staging_dir(local));
   if (files.has_error()) return;
   for (const DirEntry& file : *files)

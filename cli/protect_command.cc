@@ -95,7 +95,8 @@ void add_protect_commands(CLI::App& app, std::vector<std::string> application, C
                    "a small file or directory outside DIR to back up too, such as /etc/gitea; repeatable")
       ->type_name("PATH")
       ->allow_extra_args(false);
-  command->add_flag("--yes", a->is_confirmed, "on a new machine, take the backup's settings and last restore point without asking");
+  command->add_flag("--yes", a->is_confirmed,
+                    "on a new machine, take the backup's settings and last restore point without asking");
   command->add_flag("--dry-run", a->is_dry_run, "only check, and print the steps");
   command->footer(
       "Name the application's --service or --compose project, or end with `-- APP ARG...` to have Sluice run "

@@ -866,8 +866,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.serves_locks = config_.write_modes().serves_locks;
   options.write_wait = std::chrono::milliseconds(config_.write_wait_ms);
   options.direct_wal = config_.write_modes().direct_wal;
-  options.hold_back_writers =
-      roles_->now()->role() == Role::primary && plan_.term == StartPlan::Term::none;
+  options.hold_back_writers = roles_->now()->role() == Role::primary && plan_.term == StartPlan::Term::none;
   options.before_serving = std::move(before_serving);
   TRY_ASSIGN(mount_, fuse::Mount::start(options, observer, *files_, pool_));
   // Start the watcher now. The next steps may use the mount, and if this process then dies together with its
@@ -906,7 +905,8 @@ Result<void> NodeImpl::begin_static_epoch() {
 Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
   using Term = StartPlan::Term;
   if (plan_.term == Term::static_epoch) TRY(begin_static_epoch());
-  if (plan_.term == Term::inherited_lease) TRY(begin_epoch(*store_, inherited_lease_->epoch, storage::EpochStart::election));
+  if (plan_.term == Term::inherited_lease)
+    TRY(begin_epoch(*store_, inherited_lease_->epoch, storage::EpochStart::election));
   const Epoch epoch = store_->epochs().adopted();
   const auto role = std::make_shared<PrimaryRole>(*parts_, epoch, plan.clients_connected);
   roles_->begin(role);

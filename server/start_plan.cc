@@ -27,8 +27,9 @@ Result<StartPlan> plan_start(Setup setup, StartKind kind, Mandate mandate) {
     case Setup::static_replica:
     case Setup::follower:
       if (mandate != Mandate::as_configured) break;
-      return StartPlan{.role = Role::replica,
-                       .upstream = setup == Setup::follower ? Upstream::backup : Upstream::configured_primary};
+      return StartPlan{
+          .role = Role::replica,
+          .upstream = setup == Setup::follower ? Upstream::backup : Upstream::configured_primary};
     case Setup::member:
     case Setup::ephemeral:
     case Setup::volume:

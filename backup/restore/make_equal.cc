@@ -118,7 +118,8 @@ class Installer {
       own.file.author = {};  // the backup stores none
       const std::optional<ManifestEntry> entry = wanted_entry(path, stored);
       if (!entry && own.type != EntryType::absent) gone.push_back(path);
-      if (!entry || own == *entry || (taken.contains(path) && own.type != entry->type && !path.empty())) continue;
+      if (!entry || own == *entry || (taken.contains(path) && own.type != entry->type && !path.empty()))
+        continue;
       const std::string parent = storage::manifest_parent(path);
       if (parent.empty() || changes.contains(parent) || manifest_.find(parent).type == EntryType::directory)
         changes.emplace(path, *entry);
@@ -199,8 +200,10 @@ class Installer {
     for (const std::string& path : storage::directories_above(name)) {
       if (path.empty() || listed(path).type == EntryType::directory) break;
       ManifestEntry directory = manifest_.find(path);
-      if (const auto stored = tree_.entries.find(path); stored != tree_.entries.end()) directory = stored->second;
-      if (directory.type != EntryType::directory) directory = {EntryType::directory, entry.uid, entry.gid, 0700};
+      if (const auto stored = tree_.entries.find(path); stored != tree_.entries.end())
+        directory = stored->second;
+      if (directory.type != EntryType::directory)
+        directory = {EntryType::directory, entry.uid, entry.gid, 0700};
       update_[path] = directory;
     }
   }
@@ -252,8 +255,8 @@ class Installer {
 
   Result<void> check_possible(const std::string& name, const DatabaseChange& change) const {
     if (const std::string path = obstacle(name, change); !path.empty() && !has_deletion_below(path))
-      return make_error(Errc::exists,
-                        "the path " + path + " is in use on this node; start it with an empty data directory");
+      return make_error(Errc::exists, "the path " + path +
+                                          " is in use on this node; start it with an empty data directory");
     if (removes_one_of(failed_, name, change))
       return make_error(Errc::busy, "it has been renamed to a database that could not be installed");
     return {};
@@ -328,8 +331,9 @@ Result<void> install_pages(const Installation& installation, const std::string& 
       TRY(database->begin_snapshot(end.page_size, end.commit));
     } else {
       SnapshotFeeder feeder(*database);
-      TRY_ASSIGN(const Replayed replayed, replay(Archive(installation.remote, name),
-                                                 {change.version, kRequestsPerDatabase, {}, base, plan}, feeder));
+      TRY_ASSIGN(const Replayed replayed,
+                 replay(Archive(installation.remote, name),
+                        {change.version, kRequestsPerDatabase, {}, base, plan}, feeder));
       end.pos.checksum = replayed.checksum;
     }
     TRY(installation.rules.before_database(end));

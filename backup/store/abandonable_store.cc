@@ -60,7 +60,8 @@ Result<void> AbandonableStore::prepare_for_writing() {
   return call([this] { return store_->prepare_for_writing(); });
 }
 
-Result<std::vector<ObjectInfo>> AbandonableStore::list(const std::string& directory, const std::string& after) {
+Result<std::vector<ObjectInfo>> AbandonableStore::list(const std::string& directory,
+                                                       const std::string& after) {
   return call([this, directory, after] { return store_->list(directory, after); });
 }
 
@@ -77,9 +78,11 @@ Result<std::size_t> AbandonableStore::read_some(const std::string& key, std::uin
 }
 
 Result<std::unique_ptr<ObjectWriter>> AbandonableStore::create(const std::string& key,
-                                                               std::int64_t timestamp_ms, IfExists if_exists) {
+                                                               std::int64_t timestamp_ms,
+                                                               IfExists if_exists) {
   const auto put = [=, this](Bytes bytes) {
-    return call([=, this, content = std::move(bytes)] { return store_->put(key, content, timestamp_ms, if_exists); });
+    return call(
+        [=, this, content = std::move(bytes)] { return store_->put(key, content, timestamp_ms, if_exists); });
   };
   return std::unique_ptr<ObjectWriter>(std::make_unique<BufferedWriter>(put));
 }
