@@ -17,6 +17,7 @@ namespace {
 // the backup as a pinned restore point, so no data depends on them.
 constexpr auto kPatienceBeforeFinding = std::chrono::seconds(1);
 constexpr auto kPatienceAfterFinding = std::chrono::seconds(5);
+constexpr auto kLongestSearch = std::chrono::seconds(2);  ///< for the next database that has something new
 
 /// True if a node of `cluster` at `own` has the pages of a point. The checksum alone does not show that,
 /// because a crafted commit can keep it. A cluster that recovers another one's content logs it as TXID 1.
@@ -39,10 +40,11 @@ std::optional<RestorePlan> plan_difference(Catalog catalog, Txid after, const Da
 }  // namespace
 
 CatchUp::CatchUp(storage::Store& local, storage::Replica& replica, AbandonableStore& remote,
-                 std::function<bool(const std::string&)> includes, Scope scope)
+                 const Claimant& claimant, std::function<bool(const std::string&)> includes, Scope scope)
     : local_(local),
       replica_(replica),
       remote_(remote),
+      claimant_(claimant),
       includes_(std::move(includes)),
       scope_(scope),
       numbers_(local.epochs().numbers()),
@@ -62,8 +64,10 @@ Result<void> CatchUp::run() {
   return outcome_;
 }
 
-void CatchUp::note_finding() {
-  if (scope_ == Scope::if_quick) remote_.set_patience(kPatienceAfterFinding);
+void CatchUp::extend_patience() {
+  if (scope_ != Scope::if_quick) return;
+  remote_.set_patience(kPatienceAfterFinding);
+  search_ends_ = deadline_in(kLongestSearch);
 }
 
 // The uploaders keep and report the uploads of this cluster that are later than the restore point. A node
@@ -81,6 +85,9 @@ Result<void> CatchUp::choose_state() {
   if (uploads == Uploads::damaged) moment_ = Moment();
   if (uploads != Uploads::ahead) return {};
   TRY(remote_.prepare_for_writing());
+  // I25. Without the claim, the node's term finds the other owner too.
+  const Result<void> claimed = Ownership(remote_, local_, claimant_, Ownership::Standing::starting).check();
+  if (claimed.has_error()) return is_outage(claimed.error()) ? claimed : Result<void>();
   TRY_ASSIGN(RecoveredStates ends, keep_later_commits(remote_, local_.clock().wall_ms()));
   return add_recovered_states(remote_, local_.node_id(), std::move(ends), local_.clock().wall_ms());
 }
@@ -91,16 +98,17 @@ Result<void> CatchUp::choose_state() {
 // that has appeared since the first listing, or one whose comparison has failed.
 Result<void> CatchUp::compare_databases() {
   TRY_ASSIGN(const auto included, unseen_names(false));
-  TRY(compare_all(included, nullptr));
+  if (scope_ == Scope::if_quick) search_ends_ = deadline_in(kLongestSearch);
+  TRY(compare_all(included, {}));
   std::set<DatabaseId> removed;
   for (const auto& [name, change] : difference_.databases)
     if (change.removes(own_state(name))) removed.insert(own_state(name).identity);
   if (removed.empty()) return {};
   TRY_ASSIGN(const auto others, unseen_names(true));
-  TRY(compare_all(others, &removed));
+  TRY(compare_all(others, removed));
   if (difference_.stuck.empty()) return {};
   std::erase_if(difference_.databases, [this](const auto& one) {
-    return one.second.removes(own_state(one.first)) && difference_.stuck.insert(one.first).second;
+    return one.second.removes(own_state(one.first)) && difference_.stuck.try_emplace(one.first).second;
   });
   return {};
 }
@@ -110,8 +118,13 @@ Result<std::vector<std::string>> CatchUp::unseen_names(bool includes_all) {
   if (moment_.is_restore_point()) {
     for (const auto& [name, version] : moment_.versions()) names.push_back(name);
   } else {
-    TRY_ASSIGN(names, find_archives(remote_,
-                                    [this](const std::string& name) { return own_state(name).commit != 0; }));
+    // A directory may have taken the name of a database that is removed.
+    const auto stays = [this](const std::string& name) {
+      const auto change = difference_.databases.find(name);
+      return own_state(name).commit != 0 &&
+             (change == difference_.databases.end() || !change->second.is_deletion());
+    };
+    TRY_ASSIGN(names, find_archives(remote_, stays));
     for (const auto& [name, end] : inventory_) names.push_back(name);
   }
   for (const auto& [name, own] : databases_)
@@ -120,22 +133,27 @@ Result<std::vector<std::string>> CatchUp::unseen_names(bool includes_all) {
     return name.empty() || storage::check_database_name(name).has_error() ||
            !(includes_all || includes_(name)) || !seen_.insert(name).second;
   });
+  std::ranges::stable_sort(names, std::greater(),
+                           [this](const std::string& name) { return own_state(name).timestamp_ms; });
   return names;
 }
 
-/// If `only` is set, it takes only the databases with those identities.
-Result<void> CatchUp::compare_all(const std::vector<std::string>& names, const std::set<DatabaseId>* only) {
+/// Of the names that are not included, it takes only those that have one of the `renamed` identities.
+Result<void> CatchUp::compare_all(const std::vector<std::string>& names,
+                                  const std::set<DatabaseId>& renamed) {
   return for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
-    auto found = find_change(names[i]);
-    if (found.has_error()) TRY(record_outcome(names[i], found.error()));
+    const bool is_late = monotonic_now() > search_ends_.load();
+    auto found = is_late ? make_error(Errc::deadline, "there was no time to compare every database")
+                         : find_change(names[i]);
+    if (found.has_error() && !is_late) TRY(record_outcome(names[i], found.error()));
+    DatabaseChange* const change = found.has_value() && *found ? &**found : nullptr;
+    const bool is_taken =
+        change != nullptr &&
+        (includes_(names[i]) || (!change->is_deletion() && renamed.contains(change->end.identity)));
     const MutexLock lock(mutex_);
-    if (found.has_error()) {
-      difference_.stuck.insert(names[i]);
-    } else if (std::optional<DatabaseChange>& change = *found;
-               change &&
-               (only == nullptr || (!change->is_deletion() && only->contains(change->end.identity)))) {
-      difference_.databases.emplace(names[i], std::move(*change));
-    }
+    if (is_taken) difference_.databases.emplace(names[i], std::move(*change));
+    if (found.has_error()) difference_.stuck.try_emplace(names[i]);
+    if (found.has_error() && outcome_.has_value()) outcome_ = found.error();
     return {};
   });
 }
@@ -187,7 +205,7 @@ Result<std::optional<DatabaseChange>> CatchUp::find_change(const std::string& na
     TRY(check_not_missed(name, *point));
     return std::optional<DatabaseChange>();
   }
-  note_finding();
+  extend_patience();
   const Origin& origin = *point->origin;
   // A point that another cluster wrote before the recovery has an epoch number that is unrelated to ours.
   const Epoch epoch = origin.cluster == lineage_->cluster ? origin.epoch : lineage_->number();
@@ -361,7 +379,7 @@ Result<void> CatchUp::compare_files() {
     return local_.manifest().find(storage::manifest_parent(one.first)).type != storage::EntryType::directory;
   });
   if (!may_be_newer && !lacks_directory) return {};
-  note_finding();
+  extend_patience();
   TRY(moment_.read_files(remote_, tree_, inventory_));
   if (may_be_newer && tree_.damage) return *tree_.damage;
   if (!may_be_newer || tree_.points == 0 || !is_newer(tree_.origin)) return {};

@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "backup/archive/discarded_points.h"
+#include "backup/owner/ownership.h"
 #include "backup/restore/make_equal.h"
 #include "backup/restore/moment.h"
 #include "backup/store/abandonable_store.h"
@@ -30,7 +31,7 @@ class CatchUp final : private InstallRules {
   /// Takes the databases that `includes` accepts, and any to which one of those has been renamed. The node
   /// must have promised its epoch, and must not follow a primary. The references outlive it.
   CatchUp(storage::Store& local, storage::Replica& replica, AbandonableStore& remote,
-          std::function<bool(const std::string&)> includes, Scope scope);
+          const Claimant& claimant, std::function<bool(const std::string&)> includes, Scope scope);
 
   /// Blocks until it has ended, or `remote` is cancelled. Returns the first error. With Scope::if_quick, the
   /// error of one database does not stop the others. Call it once.
@@ -47,7 +48,7 @@ class CatchUp final : private InstallRules {
   Result<void> choose_state();
   Result<void> compare_databases() EXCLUDES(mutex_);
   Result<std::vector<std::string>> unseen_names(bool includes_all);
-  Result<void> compare_all(const std::vector<std::string>& names, const std::set<DatabaseId>* only)
+  Result<void> compare_all(const std::vector<std::string>& names, const std::set<DatabaseId>& renamed)
       EXCLUDES(mutex_);
   Result<std::optional<DatabasePoint>> find_point(const std::string& name) const;
   std::optional<DatabasePoint> deletion_of_unknown(const std::string& name) const;
@@ -67,7 +68,7 @@ class CatchUp final : private InstallRules {
                                      const std::string& name) const;
   Result<void> compare_files();
   bool is_newer(const TreeOrigin& origin) const;
-  void note_finding();
+  void extend_patience();
 
   // InstallRules
   Result<void> before_files(const storage::ManifestEntries& changes) override;
@@ -77,6 +78,7 @@ class CatchUp final : private InstallRules {
   storage::Store& local_;
   storage::Replica& replica_;
   AbandonableStore& remote_;
+  const Claimant& claimant_;
   const std::function<bool(const std::string&)> includes_;
   const Scope scope_;
   // The node's state when the work began.
@@ -93,6 +95,7 @@ class CatchUp final : private InstallRules {
 
   std::set<std::string> seen_;
   Difference difference_;  ///< the threads of compare_all() change it under mutex_
+  std::atomic<MonotonicTime> search_ends_{MonotonicTime::max()};
   std::atomic<bool> has_changed_node_{false};
   Mutex lineage_mutex_{"CatchUp.lineage"};
   Mutex mutex_{"CatchUp"};

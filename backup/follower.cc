@@ -164,9 +164,11 @@ Result<void> Follower::poll() {
   TRY(choose_point(history));
   TRY_ASSIGN(Difference difference, find_difference(history.heads));
   installed_tree_.reset();
-  TRY(make_equal(installation(), tree_, std::move(difference)));
-  installed_tree_ = tree_.identity();
+  const Result<void> done = make_equal(installation(), tree_, std::move(difference));
   MutexLock lock(mutex_);
+  if (done.has_error()) installed_.clear();  // one that has its pages may still be hidden
+  TRY(done);
+  installed_tree_ = tree_.identity();
   for (const auto& [name, failure] : failures_)
     if (!polled_ && is_temporary(failure.error)) return with_context(name, failure.error);
   return {};
@@ -265,9 +267,15 @@ Result<Difference> Follower::find_difference(const Heads& heads) {
     found[i] = std::move(*change);
     return {};
   }));
-  for (auto&& [name, change] : std::views::zip(behind, found))
-    change ? void(difference.databases.emplace(name, std::move(*change)))
-           : void(difference.stuck.insert(name));
+  for (auto&& [name, change] : std::views::zip(behind, found)) {
+    if (change) {
+      difference.databases.emplace(name, std::move(*change));
+    } else {
+      const auto head = heads.find(name);
+      const std::optional<Origin> origin = head != heads.end() ? head->second.origin : std::nullopt;
+      difference.stuck[name] = origin ? origin->attributes.identity : DatabaseId();
+    }
+  }
   // A database that comes or goes can take a name from a file, or free one.
   const bool changes_names = std::ranges::any_of(difference.databases, [this](const auto& one) {
     return one.second.is_deletion() || !local_.is_logged(one.first);

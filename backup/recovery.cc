@@ -125,8 +125,9 @@ bool needs_nothing_from(FileSystem& fs, const std::string& data_dir, const std::
   return recorded.has_value() && as_text(*recorded) == url && entries.has_value() && !entries->empty();
 }
 
-Result<void> choose_later_uploads(FileSystem& fs, const std::string& data_dir) {
-  return write_file_atomically(fs, data_dir + kLaterUploadsMarker, {});
+Result<void> choose_later_uploads(FileSystem& fs, const std::string& data_dir, bool are_wanted) {
+  const std::string marker = data_dir + kLaterUploadsMarker;
+  return are_wanted ? write_file_atomically(fs, marker, {}) : unlink_if_exists(fs, marker);
 }
 
 bool Recovery::is_needed(const storage::Store& local) {

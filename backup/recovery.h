@@ -38,8 +38,8 @@ Result<void> note_needs_nothing_from(FileSystem& fs, const std::string& data_dir
 /// True if that is recorded, and the data directory still has something.
 bool needs_nothing_from(FileSystem& fs, const std::string& data_dir, const std::string& url);
 
-/// Makes the data directory's next recovery take the latest uploads, even if they are in no restore point.
-Result<void> choose_later_uploads(FileSystem& fs, const std::string& data_dir);
+/// Records whether the data directory's next recovery takes uploads that are in no restore point.
+Result<void> choose_later_uploads(FileSystem& fs, const std::string& data_dir, bool are_wanted);
 
 /// Restores all databases onto a node that has none, and the ordinary files unless it has some. It downloads
 /// them to DATA/restore on its own thread, and retries until every store has answered. It leaves the

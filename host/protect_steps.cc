@@ -276,7 +276,7 @@ Result<void> ProtectSteps::move_files() {
   const ProtectedDirectory files = directory();
   TRY(files.check_unused({}));
   TRY(files.move_to_node());
-  if (a_.takes_later_uploads) TRY(backup::choose_later_uploads(real_file_system(), files.storage()));
+  TRY(backup::choose_later_uploads(real_file_system(), files.storage(), a_.takes_later_uploads));
   if (!files.has_files() || files.has_node_data() || config_.backup.locations.empty()) return {};
   return backup::note_needs_nothing_from(real_file_system(), files.storage(),
                                          config_.backup.locations.front().url());

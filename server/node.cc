@@ -13,6 +13,7 @@
 
 #include "api/alerter.h"
 #include "backup/store/name_limits.h"
+#include "base/check.h"
 #include "base/log.h"
 #include "base/mounts.h"
 #include "cluster/lease/lease.h"
@@ -874,7 +875,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   watch_connection();
   // Until the first stat, the kernel assumes that the mount's root belongs to uid 0, and refuses its owner's
   // chmod.
-  if (!is_hot_restart()) (void)::access(config_.mountpoint.c_str(), X_OK);
+  if (!is_hot_restart()) std::ignore = ::access(config_.mountpoint.c_str(), X_OK);
   mount_->on_session_end([fd = ended_.get()] {
     const std::uint64_t one = 1;
     if (::write(fd, &one, sizeof one) != static_cast<ssize_t>(sizeof one))
@@ -905,7 +906,8 @@ Result<void> NodeImpl::begin_static_epoch() {
 Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
   using Term = StartPlan::Term;
   if (plan_.term == Term::static_epoch) TRY(begin_static_epoch());
-  if (plan_.term == Term::inherited_lease)
+  CHECK(plan_.term != Term::inherited_lease || inherited_lease_);
+  if (plan_.term == Term::inherited_lease && inherited_lease_)
     TRY(begin_epoch(*store_, inherited_lease_->epoch, storage::EpochStart::election));
   const Epoch epoch = store_->epochs().adopted();
   const auto role = std::make_shared<PrimaryRole>(*parts_, epoch, plan.clients_connected);

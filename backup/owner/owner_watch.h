@@ -2,6 +2,7 @@
 
 #include "backup/owner/claim.h"
 #include "base/clock.h"
+#include "base/function_ref.h"
 
 namespace sluice::backup {
 

@@ -1,8 +1,8 @@
 #include "backup/restore/make_equal.h"
 
 #include <algorithm>
-#include <array>
 #include <ranges>
+#include <set>
 
 #include "backup/restore/replay.h"
 #include "backup/restore/tree_download.h"
@@ -48,11 +48,13 @@ class SnapshotFeeder final : public PageConsumer {
 class Installer {
  public:
   Installer(const Installation& installation, const Tree& tree, Difference difference)
-      : in_(installation),
+      : installation_(installation),
         manifest_(installation.local.manifest()),
         tree_(tree),
-        left_(std::move(difference)),
-        compares_files_(left_.files != Difference::Files::kept) {}
+        remaining_(std::move(difference)),
+        compares_files_(remaining_.files != Difference::Files::kept) {
+    failed_.insert_range(std::views::values(remaining_.stuck));
+  }
 
   Result<void> run() {
     for (;;) {
@@ -60,7 +62,7 @@ class Installer {
       if (has_files) TRY(fetch_files());
       TRY(give_up_hopeless());
       const std::vector<std::string> round = next_round();
-      for (const std::string& name : round) list(name, left_.databases.at(name));
+      for (const std::string& name : round) add_entries(name, remaining_.databases.at(name));
       TRY(apply_update(has_files));
       if (round.empty()) return {};
       TRY(install(round));
@@ -69,12 +71,12 @@ class Installer {
 
  private:
   DatabaseState own_state(const std::string& name) const {
-    const auto database = in_.local.find(name);
+    const auto database = installation_.local.find(name);
     return database != nullptr ? database->state() : DatabaseState();
   }
 
   /// The entry that `path` has after the next update.
-  ManifestEntry listed(const std::string& path) const {
+  ManifestEntry next_entry(const std::string& path) const {
     const auto change = update_.find(path);
     return change != update_.end() ? change->second : manifest_.find(path);
   }
@@ -83,11 +85,12 @@ class Installer {
 
   /// nullopt if the node does not take it.
   std::optional<ManifestEntry> wanted_entry(const std::string& path, ManifestEntry entry) const {
-    if (!path.empty() && !in_.rules.is_wanted(path, entry.type)) return std::nullopt;
+    if (!path.empty() && !installation_.rules.is_wanted(path, entry.type)) return std::nullopt;
     if (!entry.is_file()) return entry;
-    if (const std::string base = storage::side_file_base(path); !base.empty() && in_.local.is_logged(base))
+    if (const std::string base = storage::side_file_base(path);
+        !base.empty() && installation_.local.is_logged(base))
       return std::nullopt;
-    if (left_.files == Difference::Files::confirmed) {
+    if (remaining_.files == Difference::Files::confirmed) {
       entry.file.sequence = std::max<std::uint64_t>(entry.file.sequence, 1);
       entry.file.is_open = entry.file.is_found = false;
     }
@@ -102,46 +105,53 @@ class Installer {
     });
     std::set<std::string> paths;
     for (const std::string& name : names) {
-      if (!in_.rules.is_wanted(name, EntryType::database) && !in_.local.is_logged(name)) continue;
+      if (!installation_.rules.is_wanted(name, EntryType::database) && !installation_.local.is_logged(name))
+        continue;
       paths.insert(name);
       paths.insert_range(storage::directories_above(name));
     }
     return paths;
   }
 
-  ManifestEntries compare_files() const {
+  ManifestEntries compare_files() {
     const std::set<std::string> taken = paths_of_databases();
     std::vector<std::string> gone;
     ManifestEntries changes;
+    std::size_t left_out = 0;
     for (const auto& [path, stored] : tree_.entries) {
       ManifestEntry own = manifest_.find(path);
       own.file.author = {};  // the backup stores none
       const std::optional<ManifestEntry> entry = wanted_entry(path, stored);
       if (!entry && own.type != EntryType::absent) gone.push_back(path);
-      if (!entry || own == *entry || (taken.contains(path) && own.type != entry->type && !path.empty()))
-        continue;
+      if (entry && own == *entry) continue;
       const std::string parent = storage::manifest_parent(path);
-      if (parent.empty() || changes.contains(parent) || manifest_.find(parent).type == EntryType::directory)
+      const bool has_parent =
+          parent.empty() || changes.contains(parent) || manifest_.find(parent).type == EntryType::directory;
+      if (entry && has_parent && (path.empty() || !taken.contains(path) || own.type == entry->type))
         changes.emplace(path, *entry);
+      else
+        ++left_out;
     }
     manifest_.for_each([&](const std::string& path, const ManifestEntry&) {
       if (!path.empty() && !tree_.entries.contains(path)) gone.push_back(path);
     });
     for (const std::string& path : gone)
       if (!taken.contains(path)) changes[path] = {};
+    // The next comparison must not take the files for complete while a database is in their way.
+    if (left_out == 0 || !has_deletion_below("")) version_ = remaining_.version;
     return changes;
   }
 
   Result<void> fetch_files() {
     ManifestEntries changes = compare_files();
     TRY_ASSIGN(const std::vector<Error> damage,
-               download_files(in_.remote, tree_, in_.local, changes, [](std::size_t) {}));
-    TRY(in_.rules.record_outcome("", damage.empty() ? Result<void>() : damage.front()));
+               download_files(installation_.remote, tree_, installation_.local, changes, [](std::size_t) {}));
+    TRY(installation_.rules.record_outcome("", damage.empty() ? Result<void>() : damage.front()));
     if (changes.empty()) return {};
-    TRY(in_.rules.before_files(changes));
+    TRY(installation_.rules.before_files(changes));
     std::set<std::string> opened;
     for (auto& [path, entry] : changes) {
-      if (entry.is_file() && left_.files == Difference::Files::confirmed)
+      if (entry.is_file() && remaining_.files == Difference::Files::confirmed)
         entry.file = wanted_entry(path, tree_.entries.at(path)).value_or(entry).file;
       if (entry.type != EntryType::directory) continue;
       const ManifestEntry own = manifest_.find(path);
@@ -150,15 +160,15 @@ class Installer {
     update_.merge(changes);
     hide_below(opened);
     // The update has each file that this node still lacks, and reports it again if it fails.
-    for (const auto& [path, problem] : in_.local.files().problems())
-      if (problem.is_lacking) in_.local.files().clear_problem(path);
+    for (const auto& [path, problem] : installation_.local.files().problems())
+      if (problem.is_lacking) installation_.local.files().clear_problem(path);
     return {};
   }
 
   // ---- Entries of databases ----
 
   /// I13: an entry with this position does not describe the present content of `name`, and does describe
-  /// `end`. If the log goes back, install() has to lower it for that.
+  /// `end`. If the log goes back, no position does both, so install() sets a second one afterwards.
   storage::ListedAt position_of(const std::string& name, const DatabaseState& end) const {
     const DatabaseState own = own_state(name);
     const storage::ListedAt position{end.epoch, end.pos.txid};
@@ -169,24 +179,24 @@ class Installer {
   /// These directories may have been the only protection of rows that have been deleted since.
   void hide_below(const std::set<std::string>& directories) {
     const auto is_exposed = [&](const std::string& name) {
-      return listed(name).type == EntryType::database &&
+      return next_entry(name).type == EntryType::database &&
              std::ranges::any_of(storage::directories_above(name),
                                  [&](const std::string& path) { return directories.contains(path); });
     };
-    for (const std::string& name : left_.stuck)
+    for (const std::string& name : std::views::keys(remaining_.stuck))
       if (is_exposed(name)) (update_[name] = manifest_.find(name)).listed_at = {Epoch(0), Txid(INT64_MAX)};
-    for (auto& [name, change] : left_.databases) {
+    for (auto& [name, change] : remaining_.databases) {
       if (!is_exposed(name) || own_state(name).pos.checksum == change.end.pos.checksum) continue;
-      ManifestEntry entry = listed(name);
-      if (entry.listed_at.is_after(change.end)) continue;
+      ManifestEntry entry = next_entry(name);
+      if (entry.listed_at.is_after(own_state(name)) && entry.listed_at.is_after(change.end)) continue;
       entry.listed_at = position_of(name, change.end);
       if (!change.rights) change.rights = Attributes{entry.uid, entry.gid, entry.mode};
       update_[name] = entry;
     }
   }
 
-  void list(const std::string& name, const DatabaseChange& change) {
-    const ManifestEntry before = listed(name);
+  void add_entries(const std::string& name, const DatabaseChange& change) {
+    const ManifestEntry before = next_entry(name);
     if (change.is_deletion() && before.type == EntryType::database) update_[name] = {};
     if (change.is_deletion() || !change.rights) return;
     const DatabaseState own = own_state(name);
@@ -198,7 +208,7 @@ class Installer {
     entry.listed_at = begins_here ? position_of(name, change.end) : before.listed_at;
     if (entry != before) update_[name] = entry;
     for (const std::string& path : storage::directories_above(name)) {
-      if (path.empty() || listed(path).type == EntryType::directory) break;
+      if (path.empty() || next_entry(path).type == EntryType::directory) break;
       ManifestEntry directory = manifest_.find(path);
       if (const auto stored = tree_.entries.find(path); stored != tree_.entries.end())
         directory = stored->second;
@@ -208,16 +218,13 @@ class Installer {
     }
   }
 
-  // A database that is still there may be in the way of a file, so the version waits for the deletions.
   Result<void> apply_update(bool has_files) {
-    const bool is_complete = has_files && !has_deletion_below("");
-    const storage::ManifestUpdate update{is_complete ? left_.version : manifest_.version(), false,
-                                         std::exchange(update_, {})};
+    const storage::ManifestUpdate update{version_, false, std::exchange(update_, {})};
     if (!update.entries.empty()) {
-      TRY(in_.replica.apply_manifest(update, in_.local.epochs().promised()));
-      TRY(in_.replica.sync_manifest());
+      TRY(installation_.replica.apply_manifest(update, installation_.local.epochs().promised()));
+      TRY(installation_.replica.sync_manifest());
     }
-    if (in_.local.files().lacks_files() && (has_files || !left_.databases.empty()))
+    if (installation_.local.files().lacks_files() && (has_files || !remaining_.databases.empty()))
       return make_error(Errc::no_space, "this node cannot store a file; see `sluice status`");
     return {};
   }
@@ -225,7 +232,7 @@ class Installer {
   // ---- Order ----
 
   bool has_deletion_below(const std::string& directory) const {
-    return std::ranges::any_of(left_.databases, [&directory](const auto& one) {
+    return std::ranges::any_of(remaining_.databases, [&directory](const auto& one) {
       return one.second.is_deletion() && (directory.empty() || storage::is_at_or_below(one.first, directory));
     });
   }
@@ -234,7 +241,7 @@ class Installer {
   std::string obstacle(const std::string& name, const DatabaseChange& change) const {
     if (change.is_deletion() || !change.rights) return {};
     for (std::string path = name; !path.empty(); path = storage::manifest_parent(path)) {
-      const EntryType type = listed(path).type;
+      const EntryType type = next_entry(path).type;
       if (type == (path == name ? EntryType::database : EntryType::directory)) break;
       if (type != EntryType::absent) return path;
     }
@@ -249,7 +256,7 @@ class Installer {
   }
 
   void finish(const std::string& name, const Result<void>& outcome) {
-    const auto node = left_.databases.extract(name);
+    const auto node = remaining_.databases.extract(name);
     if (outcome.has_error() && !node.mapped().is_deletion()) failed_.insert(node.mapped().end.identity);
   }
 
@@ -264,13 +271,13 @@ class Installer {
 
   Result<void> give_up_hopeless() {
     for (bool has_changed = true; std::exchange(has_changed, false);) {
-      for (auto next = left_.databases.begin(); next != left_.databases.end();) {
+      for (auto next = remaining_.databases.begin(); next != remaining_.databases.end();) {
         const std::string name = next->first;
         const Result<void> possible = check_possible(name, next++->second);
         if (possible.has_value()) continue;
         has_changed = true;
         finish(name, possible);
-        TRY(in_.rules.record_outcome(name, possible));
+        TRY(installation_.rules.record_outcome(name, possible));
       }
     }
     return {};
@@ -279,26 +286,29 @@ class Installer {
   /// Empty only if nothing is left.
   std::vector<std::string> next_round() const {
     std::set<DatabaseId> arriving;
-    for (const auto& [name, change] : left_.databases)
+    for (const auto& [name, change] : remaining_.databases)
       if (!change.is_deletion()) arriving.insert(change.end.identity);
-    // The third kind waits for itself: two databases have exchanged their names, or one is in its own way.
-    std::array<std::vector<std::string>, 3> kinds;
-    for (const auto& [name, change] : left_.databases)
+    // In the order of preference. The last ones wait in a circle, as after an exchange of names.
+    std::vector<std::string> contents, deletions, waiting;
+    for (const auto& [name, change] : remaining_.databases)
       if (obstacle(name, change).empty())
-        kinds[removes_one_of(arriving, name, change) ? 2 : change.is_deletion() ? 1 : 0].push_back(name);
-    return kinds[!kinds[0].empty() ? 0 : !kinds[1].empty() ? 1 : 2];
+        (removes_one_of(arriving, name, change) ? waiting
+         : change.is_deletion()                 ? deletions
+                                                : contents)
+            .push_back(name);
+    return !contents.empty() ? contents : !deletions.empty() ? deletions : waiting;
   }
 
   Result<void> install(const std::vector<std::string>& round) {
     std::vector<Result<void>> outcomes(round.size());
     TRY(for_each_in_parallel(round.size(), [&](std::size_t i) {
-      outcomes[i] = install_pages(in_, round[i], left_.databases.at(round[i]));
-      return in_.rules.record_outcome(round[i], outcomes[i]);
+      outcomes[i] = install_pages(installation_, round[i], remaining_.databases.at(round[i]));
+      return installation_.rules.record_outcome(round[i], outcomes[i]);
     }));
     for (const auto& [name, outcome] : std::views::zip(round, outcomes)) {
-      const DatabaseChange& change = left_.databases.at(name);
-      if (change.is_deletion() && left_.files != Difference::Files::kept) compares_files_ = true;
-      if (ManifestEntry entry = listed(name);
+      const DatabaseChange& change = remaining_.databases.at(name);
+      if (change.is_deletion() && remaining_.files != Difference::Files::kept) compares_files_ = true;
+      if (ManifestEntry entry = next_entry(name);
           outcome.has_value() && change.rights && entry.listed_at.is_after(change.end)) {
         entry.listed_at = {change.end.epoch, change.end.pos.txid};
         update_[name] = entry;
@@ -308,13 +318,14 @@ class Installer {
     return {};
   }
 
-  const Installation& in_;
+  const Installation& installation_;
   storage::Manifest& manifest_;
   const Tree& tree_;
-  Difference left_;
+  Difference remaining_;
   bool compares_files_;
   ManifestEntries update_;
-  std::set<DatabaseId> failed_;  ///< the databases that have not arrived
+  storage::ManifestVersion version_ = manifest_.version();  ///< of the next update
+  std::set<DatabaseId> failed_;                             ///< the databases that have not arrived
 };
 
 }  // namespace

@@ -4,7 +4,6 @@
 
 #include <map>
 #include <optional>
-#include <set>
 #include <string>
 
 #include "backup/archive/tree.h"
@@ -38,7 +37,8 @@ struct Difference {
     confirmed,    ///< it takes the tree's, and never saves them in lost+found
   };
   std::map<std::string, DatabaseChange> databases{};
-  std::set<std::string> stuck{};  ///< databases that may be behind, and for which no change is known
+  /// Databases that may be behind, and for which no change is known. Each has its new identity, or 0.
+  std::map<std::string, DatabaseId> stuck{};
   Files files = Files::kept;
   storage::ManifestVersion version{};  ///< of the manifest, once it has the tree's files
 };

@@ -221,7 +221,7 @@ Result<bool> NodeBackup::catch_up(storage::Replica& replica,
   for (auto& store : *stores) {
     auto remote = std::make_shared<backup::AbandonableStore>(std::move(store));
     const std::string url = remote->url();
-    backup::CatchUp work(store_, replica, *remote, is_included, scope);
+    backup::CatchUp work(store_, replica, *remote, claimant_, is_included, scope);
     std::future<Result<void>> running = std::async(std::launch::async, [&work] { return work.run(); });
     Result<void> may_go_on = may_continue();
     while (may_go_on.has_value() && running.wait_for(kSlice) != std::future_status::ready)

@@ -13,7 +13,7 @@ import time
 import urllib.parse
 
 from backup_case import FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, retention
-from cases import BINARY, OTHER_USER, ROOT, Node, connect, count, wait_until
+from cases import BINARY, OTHER_USER, ROOT, Node, connect, count, settled_position, wait_until
 from nodes import PATIENCE, TestFailure
 from object_stores import Minio, use_credentials
 from proxy import Proxy
@@ -550,6 +550,20 @@ class TwoMachines(BucketCase):
         first.start()
         self.await_lead(first)
         self.assertEqual([dump(first.path(name)) for name in ("source.db", "target.db")], [source, target])
+
+    def test_candidate_finds_a_database_in_the_directory_that_has_replaced_another(self):
+        first, second = self.first, self.second
+        add_rows(first.path("data"))
+        settled_position(first, second, "data")
+        second.kill()
+        os.rename(first.path("data"), first.path("moving"))
+        os.mkdir(first.path("data"))
+        os.rename(first.path("moving"), first.path("data/app.db"))
+        content = add_rows(first.path("data/app.db"))
+        first.kill()
+        self.store.request("DELETE", "/prod/.sluice/heartbeat")  # its inventory can be a minute old
+        second.start()
+        self.assertEqual(dump(self.await_lead(second).path("data/app.db")), content)
 
     def test_primary_that_alone_loses_the_bucket_is_replaced_even_by_a_new_disk(self):
         first, second = self.first, self.second
