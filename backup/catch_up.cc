@@ -86,7 +86,8 @@ Result<void> CatchUp::choose_state() {
   if (uploads != Uploads::ahead) return {};
   TRY(remote_.prepare_for_writing());
   // I25. Without the claim, the node's term finds the other owner too.
-  const Result<void> claimed = Ownership(remote_, local_, claimant_, Ownership::Standing::starting).check();
+  const Result<void> claimed =
+      Ownership(remote_, local_, claimant_, Ownership::Standing::starting).take_over();
   if (claimed.has_error()) return is_outage(claimed.error()) ? claimed : Result<void>();
   TRY_ASSIGN(RecoveredStates ends, keep_later_commits(remote_, local_.clock().wall_ms()));
   return add_recovered_states(remote_, local_.node_id(), std::move(ends), local_.clock().wall_ms());
