@@ -148,11 +148,16 @@ class Table(protect_test.ProtectCase):
 
     @contextlib.contextmanager
     def second_server(self, first):
-        """Someone rehearses a restore with production's URL and key. If the backup has no running owner, that takes it over until the row's end."""
-        rehearsal = f"mkdir -p /srv/second; sluice protect /srv/second --backup '{self.url}' --backup-key-file /etc/sluice/notes/backup.key -- sleep infinity"
-        with concurrent.futures.ThreadPoolExecutor(1) as second, self.faulty_bucket(functools.partial(second.submit, self.holds, rehearsal), first):
-            yield ""
-        self.sh("[ ! -e /etc/sluice/second/sluice.yml ] || sluice unprotect second; rm -rf /srv/second* /etc/sluice/second /var/lib/sluice-second")
+        """A server with an empty disk starts with production's URL and key, and is stopped after five seconds."""
+        script = f"""mkdir -p /srv/second/mount; timeout 5 sluice mount --data /srv/second/data --listen 127.0.0.1:20299 --backup '{self.url}' \\
+                     --backup-key-file /etc/sluice/notes/backup.key /srv/second/mount"""
+        runs = []
+        with concurrent.futures.ThreadPoolExecutor(1) as second:
+            with self.faulty_bucket(lambda: runs.append(second.submit(attempt, script, prefix=self.shell_on("node1"))), first):
+                yield ""
+        for one in runs:
+            print(f"the second server: {one.result()[1].strip().splitlines()[-1:]}", flush=True)
+        self.sh("umount -l /srv/second/mount 2>/dev/null || true; chattr -R -f -i /srv/second || true; rm -rf /srv/second")
 
     @contextlib.contextmanager
     def member_down(self):
