@@ -118,8 +118,12 @@ class Diverged(ClusterCase):
             fill(db, 2000)
             db.close()
             settled_position(primary, replica, name)
+        # A backfill drops cached pages, which a dead mount cannot read. The stop leaves nothing to backfill, and the readers hold back
+        # the later frames.
+        replica.stop()
+        replica.start()
+        replica.wait_ready()
         writers = {name: Waiting(self, replica.path(name)) for name in names if name != "idle.db"}
-        # These readers hold back the backfill after an idle second. It would drop cached pages, which a dead mount cannot read.
         readers = [self.connection_process(replica.path(name)) for name in writers]
         for reader in readers:
             reader.execute("BEGIN", "SELECT count(*) FROM t")
