@@ -875,7 +875,8 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   watch_connection();
   // Until the first stat, the kernel assumes that the mount's root belongs to uid 0, and refuses its owner's
   // chmod.
-  if (!is_hot_restart()) std::ignore = ::access(config_.mountpoint.c_str(), X_OK);
+  if (!is_hot_restart() && ::access(config_.mountpoint.c_str(), X_OK) != 0)
+    LOG_DEBUG("cannot enter {}", config_.mountpoint);
   mount_->on_session_end([fd = ended_.get()] {
     const std::uint64_t one = 1;
     if (::write(fd, &one, sizeof one) != static_cast<ssize_t>(sizeof one))
