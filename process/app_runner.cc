@@ -17,6 +17,7 @@
 #include "base/bytes.h"
 #include "base/log.h"
 #include "base/subprocess.h"
+#include "process/processes.h"
 
 namespace sluice {
 namespace {
@@ -58,9 +59,8 @@ void wait_after_failed_start(Signals& signals) {
 }
 
 void signal_descendants(int number, pid_t spared) {
+  if (!has_own_proc()) return;
   std::error_code ignored;
-  // A /proc of another PID namespace has other numbers.
-  if (std::filesystem::read_symlink("/proc/self", ignored) != std::to_string(::getpid())) return;
   std::multimap<pid_t, pid_t> children;
   for (const auto& entry : std::filesystem::directory_iterator("/proc", ignored)) {
     const std::optional<pid_t> process = parse_integer<pid_t>(entry.path().filename().string());

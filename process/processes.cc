@@ -34,6 +34,11 @@ Result<std::string> run_tool(const std::vector<std::string>& argv, std::chrono::
   return std::string(as_text(text));
 }
 
+bool has_own_proc() {
+  std::error_code ignored;
+  return std::filesystem::read_symlink("/proc/self", ignored) == std::to_string(::getpid());
+}
+
 std::vector<std::string> other_processes() {
   std::vector<std::string> processes;
   std::error_code ignored;

@@ -19,6 +19,8 @@ using Units = std::vector<std::string>;
 Result<std::string> run_tool(const std::vector<std::string>& argv,
                              std::chrono::milliseconds timeout = std::chrono::hours(24 * 365));
 
+/// False if /proc is that of another PID namespace, and so has other numbers.
+bool has_own_proc();
 /// The processes that /proc lists, except this one.
 std::vector<std::string> other_processes();
 /// The value of a line "KEY:\tVALUE" of /proc/PROCESS/status, or "".

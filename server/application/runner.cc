@@ -16,6 +16,7 @@
 #include "base/mounts.h"
 #include "base/subprocess.h"
 #include "process/services.h"
+#include "server/application/leftovers.h"
 #include "server/application/output_relay.h"
 #include "server/application/runner_protocol.h"
 
@@ -310,15 +311,16 @@ void Runner::answer(MonotonicTime sent_at) {
 
 // The first message has the runner's settings and commands, separated by zero bytes. As arguments, the
 // commands would make `pkill -f APP` match the runner.
-Result<Child> start_runner(const Config& config, UniqueFd& socket) {
+Result<Child> start_runner(const Config& config, int data_dir, UniqueFd& socket) {
+  kill_leftovers(data_dir);
   std::array<int, 2> ends{};
   if (::socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends.data()) != 0)
     return errno_error("socketpair", errno);
   socket = UniqueFd(ends[0]);
   const UniqueFd runner_socket(ends[1]);
   const bool is_on_primary = config.run_on == RunOn::primary;
-  std::string settings = fmt::format("{} {:d} {:d} {:d} {:d}", ::getpid(), is_on_primary,
-                                     config.lease.elects() || config.restarts_application,
+  std::string settings = fmt::format("{} {} {:d} {:d} {:d} {:d}", application_mark(data_dir), ::getpid(),
+                                     is_on_primary, config.lease.elects() || config.restarts_application,
                                      !is_on_primary && !config.restarts_application, config.log_json);
   for (const ExecCommand& command : config.commands()) settings += '\0' + join_command(command.argv);
   if (::send(socket.get(), settings.data(), settings.size(), MSG_DONTWAIT) < 0)
@@ -342,7 +344,10 @@ Result<int> run_for_supervisor(int socket_fd) {
   RunnerOptions options;
   bool is_on_primary = false;
   LogOptions logging;
-  settings >> options.supervisor >> is_on_primary >> options.restarts >> options.may_finish >> logging.json;
+  std::uint64_t mark = 0;
+  settings >> mark >> options.supervisor >> is_on_primary >> options.restarts >> options.may_finish >>
+      logging.json;
+  set_application_mark(mark);
   settings.ignore();
   for (std::string command; std::getline(settings, command, '\0');)
     options.commands.push_back(split_command(command).value());

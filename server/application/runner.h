@@ -14,8 +14,8 @@
 namespace sluice::server {
 
 /// For the supervisor. Starts a runner for the commands of `config`, and sets `socket` to the node's end of
-/// their connection.
-Result<Child> start_runner(const Config& config, UniqueFd& socket);
+/// their connection. It first kills what an earlier runner of the reserved `data_dir` has left.
+Result<Child> start_runner(const Config& config, int data_dir, UniqueFd& socket);
 
 /// The main functions of the two kinds of runner. They return the exit code. The process must be
 /// single-threaded.

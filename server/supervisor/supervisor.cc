@@ -98,7 +98,7 @@ class Supervisor {
   void end_drain();
   void signal_application(int number);
   void finish(int code);
-  Result<void> launch_runner();
+  Result<void> launch_runner(int data_dir);
   void check_runner();
   void check_orphans();
   void upgrade();
@@ -154,7 +154,8 @@ Result<void> Supervisor::prepare(std::string_view config_text) {
 
 int Supervisor::run() {
   const Result<UniqueFd> reservation = reserve_data_directory(config_.data_dir);
-  const Result<void> launched = reservation.has_value() ? launch_runner() : reservation.error();
+  const Result<void> launched =
+      reservation.has_value() ? launch_runner(reservation->get()) : reservation.error();
   if (launched.has_value()) {
     start();
     while (!code_ || worker_.pid >= 0) poll_once();
@@ -499,11 +500,11 @@ void Supervisor::check_dying_worker(Clock::time_point now) {
   }
 }
 
-Result<void> Supervisor::launch_runner() {
+Result<void> Supervisor::launch_runner(int data_dir) {
   if (config_.commands().empty()) return {};
   adopts_orphans_ = config_.run_on == RunOn::primary && ::prctl(PR_SET_CHILD_SUBREAPER, 1) == 0;
   UniqueFd socket;
-  TRY_ASSIGN(runner_, start_runner(config_, socket));
+  TRY_ASSIGN(runner_, start_runner(config_, data_dir, socket));
   kept_.keep(kRunnerSocketName, std::move(socket));
   return {};
 }
