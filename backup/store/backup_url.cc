@@ -16,10 +16,11 @@ struct OptionRule {
   bool is_switch;
   bool needs_s3;
 };
-constexpr std::array<OptionRule, 10> kOptions{{{"endpoint", false, false, false},
+constexpr std::array<OptionRule, 11> kOptions{{{"endpoint", false, false, false},
                                                {"region", false, false, true},
                                                {"force-path-style", false, true, true},
                                                {"conditional-writes", false, true, true},
+                                               {"remove-former-versions", false, true, true},
                                                {"storage-class", false, false, false},
                                                {"sse", false, false, true},
                                                {"sse-kms-key-id", true, false, true},

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "backup/store/bucket_writer.h"
+#include "backup/store/former_versions.h"
 #include "backup/store/store_errors.h"
 #include "base/function_ref.h"
 #include "base/input_file.h"
@@ -17,12 +18,19 @@ namespace {
 
 constexpr std::size_t kCustomerKeyBytes = 32;
 
+/// Other stores keep former versions only if their user has asked for that.
+bool removes_former_versions(const Location& location) {
+  const std::string option = location.option("remove-former-versions");
+  return option.empty() ? net::is_backblaze(bucket_options(location)) : option == "true";
+}
+
 class BucketStore final : public ObjectStore {
  public:
   BucketStore(const Location& location, std::unique_ptr<net::BucketClient> client, int attempts,
               net::PartedUpload headers)
       : url_(location.url()),
         is_s3_(location.scheme == "s3"),
+        removes_former_versions_(removes_former_versions(location)),
         prefix_(location.path.empty() ? "" : key_of_name(location.path) + "/"),
         headers_(std::move(headers)),
         connection_(std::move(client), attempts, location.upload_limit()) {}
@@ -115,6 +123,11 @@ class BucketStore final : public ObjectStore {
     return {};
   }
 
+  Result<void> remove_former_versions(std::int64_t before_ms) override {
+    if (!removes_former_versions_) return {};
+    return backup::remove_former_versions(connection_.client(), connection_, prefix_, before_ms);
+  }
+
   // An old version of the probe is worthless, and enabling the versioning again changes nothing.
   Result<std::string> find_way_to_destroy() override {
     if (!is_s3_) return std::string("Sluice can test that only for s3://");
@@ -162,6 +175,7 @@ class BucketStore final : public ObjectStore {
 
   const std::string url_;
   const bool is_s3_;
+  const bool removes_former_versions_;
   const std::string prefix_;
   const net::PartedUpload headers_;  ///< those that every object gets
   BucketConnection connection_;

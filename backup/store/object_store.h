@@ -59,6 +59,10 @@ class ObjectStore {
     return std::string("a directory keeps no former versions");
   }
 
+  /// Removes the content that was replaced or deleted before `before_ms`, if the store would keep it for
+  /// ever.
+  virtual Result<void> remove_former_versions(std::int64_t /*before_ms*/) { return {}; }
+
   /// The objects at any depth below `directory`, whose keys sort after `after`, in no order. A directory is
   /// empty for the root, and otherwise ends in '/'.
   virtual Result<std::vector<ObjectInfo>> list(const std::string& directory, const std::string& after) = 0;

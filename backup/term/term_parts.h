@@ -33,6 +33,7 @@ enum class Chore {
   verify,
   verify_again,
   survey,
+  expire_versions,
   heartbeat
 };
 

@@ -31,6 +31,9 @@ struct BucketOptions {
   std::optional<bool> path_style;
 };
 
+/// True if the bucket is in Backblaze B2.
+bool is_backblaze(BucketOptions options);
+
 struct BucketRequest {
   std::string method = "GET";
   std::string key{};  ///< not encoded; empty for a request to the bucket
@@ -58,6 +61,21 @@ struct Listing {
   std::vector<Object> objects;
   std::vector<std::string> prefixes;  ///< each ends in '/'
   std::string next_page;              ///< empty on the last page
+};
+
+/// One entry of a bucket that keeps former versions.
+struct ObjectVersion {
+  std::string key{};
+  std::string id{};
+  std::optional<std::int64_t> modified_ms{};
+  bool is_latest = false;
+  bool is_deletion = false;
+};
+
+/// The pages are in the order of the keys, and have the later versions of a key first.
+struct VersionListing {
+  std::vector<ObjectVersion> versions;  ///< in no order
+  std::optional<ObjectVersion> last;    ///< the next page begins after its key and ID
 };
 
 /// An object that is uploaded in parts.
@@ -102,6 +120,15 @@ class BucketClient {
   /// Deletes many objects with few requests. Errc::unsupported if the store needs one request for each.
   virtual Result<void> remove_batch(const std::vector<std::string>& /*keys*/, Send) const {
     return make_error(Errc::unsupported, "the store deletes only single objects");
+  }
+
+  /// Only S3 has these two.
+  virtual Result<VersionListing> list_versions(const std::string& /*prefix*/, const ObjectVersion& /*after*/,
+                                               Send) const {
+    return make_error(Errc::unsupported, "the store lists no versions");
+  }
+  virtual Result<void> remove_versions(const std::vector<ObjectVersion>& /*versions*/, Send) const {
+    return make_error(Errc::unsupported, "the store removes no versions");
   }
 
   /// Returns PartedUpload::id.

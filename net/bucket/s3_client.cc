@@ -2,6 +2,7 @@
 #include <fmt/format.h>
 
 #include <algorithm>
+#include <ranges>
 
 #include "base/bytes.h"
 #include "base/timestamp.h"
@@ -57,6 +58,22 @@ Result<std::string> listed_key(std::string text, bool is_encoded) {
   if (!is_encoded) return text;
   std::ranges::replace(text, '+', ' ');
   return percent_decode(text);
+}
+
+Result<XmlElement> read_listing(BucketRequest request, std::string_view root, BucketClient::Send send) {
+  TRY_ASSIGN(auto response, send(request));
+  if (may_have_lost_characters(response.body)) {  // only then, because some stores encode keys wrongly
+    request.query["encoding-type"] = "url";
+    TRY_ASSIGN(response, send(std::move(request)));
+  }
+  XmlElement page = XmlElement::parse(response.body);
+  if (page.name != root) return foreign_listing("an S3 store");
+  return page;
+}
+
+/// Some stores ignore the request for that.
+bool has_encoded_keys(const XmlElement& page) {
+  return page.find("EncodingType") == "url";
 }
 
 class S3Client final : public BucketClient {
@@ -151,14 +168,8 @@ class S3Client final : public BucketClient {
     if (!query.after.empty()) request.query["start-after"] = query.after;
     if (query.is_delimited) request.query["delimiter"] = "/";
     if (!query.page.empty()) request.query["continuation-token"] = query.page;
-    TRY_ASSIGN(auto response, send(request));
-    if (may_have_lost_characters(response.body)) {  // only then, because some stores encode keys wrongly
-      request.query["encoding-type"] = "url";
-      TRY_ASSIGN(response, send(std::move(request)));
-    }
-    const XmlElement page = XmlElement::parse(response.body);
-    if (page.name != "ListBucketResult") return foreign_listing("an S3 store");
-    const bool is_encoded = page.find("EncodingType") == "url";  // some stores ignore the parameter
+    TRY_ASSIGN(const XmlElement page, read_listing(std::move(request), "ListBucketResult", send));
+    const bool is_encoded = has_encoded_keys(page);
     Listing listing;
     for (const XmlElement& entry : page.children) {
       if (entry.name == "CommonPrefixes") {
@@ -178,18 +189,53 @@ class S3Client final : public BucketClient {
     return listing;
   }
 
-  Result<void> remove_batch(const std::vector<std::string>& all, Send send) const override {
-    std::vector<std::string> keys;
-    for (const std::string& key : all) {
-      if (fits_into_xml(key))
-        keys.push_back(key);
-      else
-        TRY(empty_if_missing(send({"DELETE", key})));
+  Result<VersionListing> list_versions(const std::string& prefix, const ObjectVersion& after,
+                                       Send send) const override {
+    BucketRequest request{"GET", "", {{"versions", ""}, {"prefix", prefix}}};
+    if (!after.key.empty()) request.query["key-marker"] = after.key;
+    if (!after.id.empty()) request.query["version-id-marker"] = after.id;
+    TRY_ASSIGN(const XmlElement page, read_listing(std::move(request), "ListVersionsResult", send));
+    VersionListing listing;
+    for (const XmlElement& entry : page.children) {
+      if (entry.name != "Version" && entry.name != "DeleteMarker") continue;
+      TRY_ASSIGN(std::string key, listed_key(entry.find("Key"), has_encoded_keys(page)));
+      const std::string is_latest = entry.find("IsLatest");
+      if (entry.find("VersionId").empty() || (is_latest != "true" && is_latest != "false"))
+        return foreign_listing("an S3 store");
+      listing.versions.push_back({std::move(key), entry.find("VersionId"),
+                                  parse_timestamp_ms(entry.find("LastModified")), is_latest == "true",
+                                  entry.name == "DeleteMarker"});
     }
-    for (std::size_t first = 0; first < keys.size(); first += kKeysPerDelete) {
+    if (page.find("IsTruncated") == "false") return listing;
+    TRY_ASSIGN(std::string key, listed_key(page.find("NextKeyMarker"), has_encoded_keys(page)));
+    listing.last = ObjectVersion{std::move(key), page.find("NextVersionIdMarker")};
+    if (listing.last->key.empty() || (listing.last->key == after.key && listing.last->id == after.id))
+      return make_error(Errc::unavailable, "the store did not continue a listing");
+    return listing;
+  }
+
+  Result<void> remove_batch(const std::vector<std::string>& keys, Send send) const override {
+    std::vector<ObjectVersion> latest;
+    for (const std::string& key : keys) latest.push_back({key});
+    return remove_versions(latest, send);
+  }
+
+  // Without an ID, it deletes the object, and a bucket with versioning keeps its content.
+  Result<void> remove_versions(const std::vector<ObjectVersion>& all, Send send) const override {
+    std::vector<std::string> elements;
+    for (const ObjectVersion& version : all) {
+      if (!fits_into_xml(version.key)) {
+        const HttpFields query = version.id.empty() ? HttpFields() : HttpFields{{"versionId", version.id}};
+        TRY(empty_if_missing(send({"DELETE", version.key, query})));
+        continue;
+      }
+      elements.push_back(
+          fmt::format("<Object><Key>{}</Key>{}</Object>", xml_escape(version.key),
+                      version.id.empty() ? "" : "<VersionId>" + xml_escape(version.id) + "</VersionId>"));
+    }
+    for (const auto batch : std::views::chunk(elements, kKeysPerDelete)) {
       std::string body = "<Delete><Quiet>true</Quiet>";
-      for (std::size_t i = first; i < std::min(keys.size(), first + kKeysPerDelete); ++i)
-        body += "<Object><Key>" + xml_escape(keys[i]) + "</Key></Object>";
+      for (const std::string& element : batch) body += element;
       body += "</Delete>";
       const auto response =
           send({"POST", "", {{"delete", ""}}, {{"content-type", "application/xml"}}, std::move(body)});
@@ -252,6 +298,13 @@ class S3Client final : public BucketClient {
 };
 
 }  // namespace
+
+bool is_backblaze(BucketOptions options) {
+  apply_s3_environment(options);
+  const Result<Url> endpoint = parse_endpoint(options.endpoint);
+  return options.service == "s3" && endpoint.has_value() &&
+         endpoint->address.host.ends_with(".backblazeb2.com");
+}
 
 Result<std::unique_ptr<BucketClient>> create_s3_client(BucketOptions options) {
   apply_s3_environment(options);

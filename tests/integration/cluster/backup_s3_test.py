@@ -163,6 +163,24 @@ class Store(S3Case):
         self.assertEqual(self.restored(names[0], "--timestamp", rows[0]["to"]), contents[names[0]])
         self.assertNotEqual(self.restored(names[0], "--timestamp", rows[0]["from"]), contents[names[0]])
 
+    def test_former_versions_go_after_the_retention_and_nothing_returns(self):
+        self.server.request("PUT", "?versioning=", "--data", "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>")
+        for method, key in [("PUT", "prod/.sluice/gone"), ("DELETE", "prod/.sluice/gone"), ("PUT", "other/gone"), ("DELETE", "other/gone")]:
+            self.assertIsNotNone(self.server.request(method, "/" + key, "--data", "secret"))
+        # More versions of one key than a page of the listing has.
+        self.assertIsNotNone(self.server.request("PUT", "/prod/.sluice/busy?[1-1001]=", "--data", "x"))
+
+        def versions(prefix):
+            return self.server.request("GET", f"?prefix={prefix.replace('/', '%2F')}&versions=").count(b"<VersionId>")
+        self.assertEqual((versions("prod/.sluice/gone"), versions("prod/.sluice/busy")), (2, 1000))
+        self.options = "&remove-former-versions=true"
+        node = self.node("primary", extra=["--backup", self.url(), *FAST, *retention("2s")])
+        content = add_rows(node.path("app.db"))
+        wait_until(lambda: (versions("prod/.sluice/gone"), versions("prod/.sluice/busy")) == (0, 1), 60, node.log_tail)
+        self.assertEqual(versions("other/gone"), 2)
+        self.sync(node)
+        self.assertEqual(self.restored(), content)
+
     def test_mistakes_are_logged_at_once_with_the_remedy(self):
         node = self.node("primary")
         add_rows(node.path("app.db"))
