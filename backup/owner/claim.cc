@@ -42,6 +42,7 @@ std::string encode_claim(const Claim& from) {
   to.set_process(from.claimant.process);
   to.set_heartbeat_interval_ms(from.claimant.heartbeat_interval_ms);
   to.set_is_released(from.is_released);
+  to.mutable_former_clusters()->Add(from.former_clusters.begin(), from.former_clusters.end());
   const std::string body = to.SerializeAsString();
   return to_hex(ltx::crc64(as_bytes(body))) + body;
 }
@@ -60,7 +61,8 @@ Claim decode_claim(std::uint64_t number, std::string_view text) {
           from.cluster(),
           Epoch(from.epoch()),
           from.epoch_id(),
-          from.is_released()};
+          from.is_released(),
+          {from.former_clusters().begin(), from.former_clusters().end()}};
 }
 
 }  // namespace

@@ -27,7 +27,8 @@ struct Claim {
   std::uint64_t cluster = 0;
   Epoch epoch{};
   std::uint32_t epoch_id = 0;
-  bool is_released = false;  ///< the owner has uploaded everything, and stopped
+  bool is_released = false;                      ///< the owner has uploaded everything, and stopped
+  std::vector<std::uint64_t> former_clusters{};  ///< of the earlier claims, the latest last
 };
 
 /// Equal for two processes only if a process ID means the same to both.

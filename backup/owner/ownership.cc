@@ -6,6 +6,19 @@
 #include "base/timestamp.h"
 
 namespace sluice::backup {
+namespace {
+
+/// The clusters that have owned the backup up to `claim`.
+std::vector<std::uint64_t> clusters_of(const Claim& claim) {
+  constexpr std::size_t kMostClusters = 256;  // a claim must stay small
+  std::vector<std::uint64_t> clusters = claim.former_clusters;
+  if (claim.cluster != 0 && !std::ranges::contains(clusters, claim.cluster))
+    clusters.push_back(claim.cluster);
+  if (clusters.size() > kMostClusters) clusters.erase(clusters.begin());
+  return clusters;
+}
+
+}  // namespace
 
 bool Ownership::is_own(const Claim& claim) const {
   if (claim.node == NodeId(0) || (!self_.lease.empty() && claim.claimant.lease == self_.lease)) return true;
@@ -21,6 +34,7 @@ bool Ownership::is_own(const Claim& claim) const {
 
 Claim Ownership::own_claim(std::uint64_t number) const {
   Claim claim{number, local_.node_id(), self_, own_process_space()};
+  claim.former_clusters = former_clusters_;
   if (standing_ != Standing::leading) return claim;
   claim.cluster = lineage_->cluster;
   claim.epoch = lineage_->number();
@@ -28,8 +42,18 @@ Claim Ownership::own_claim(std::uint64_t number) const {
   return claim;
 }
 
-// A server that has only tried the backup, and has ended, gives it back.
+// A further store that this cluster has never owned says nothing about its data. It may have been away while
+// this cluster replaced its owner.
 Result<void> Ownership::check(const Claim& claim, Intent intent) {
+  Result<void> checked = check_may_claim(claim, intent);
+  const bool is_unrelated = rank_ == StoreRank::further && intent == Intent::continue_backup &&
+                            !std::ranges::contains(clusters_of(claim), lineage_->cluster);
+  if (checked.has_value() || !is_owned_elsewhere(checked.error()) || !is_unrelated) return checked;
+  return make_error(Errc::invalid_argument, checked.error().message + kHowToContinue);
+}
+
+// A server that has only tried the backup, and has ended, gives it back.
+Result<void> Ownership::check_may_claim(const Claim& claim, Intent intent) {
   const bool is_successor = self_.is_elected && claim.claimant.is_elected &&
                             claim.cluster == lineage_->cluster && claim.epoch > lineage_->number();
   if (is_successor && intent == Intent::continue_backup)
@@ -65,6 +89,7 @@ Result<void> Ownership::acquire(Intent intent) {
   const MonotonicTime began = local_.clock().now();
   TRY_ASSIGN(const Claim former, read_claim(store_));
   TRY(check(former, intent));
+  former_clusters_ = clusters_of(former);
   const Result<void> written = write_claim(store_, own_claim(former.number + 1), local_.clock().wall_ms());
   // The owner of a full store must still be able to expire its objects.
   if (written.has_error() && written.error().code == Errc::no_space && is_own(former)) {

@@ -4,7 +4,9 @@
 #include <thread>
 
 #include "backup/archive/discarded_points.h"
+#include "backup/store/store_errors.h"
 #include "base/check.h"
+#include "base/log.h"
 
 namespace sluice::backup {
 namespace {
@@ -40,8 +42,8 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
                [notify = options.on_superseded](Superseded how, const std::string& cause) {
                  if (notify) notify(how, cause);
                }},
-      access_(parts_, options.claimant, options.check_lease),
-      points_(parts_, options.capture),
+      access_(parts_, options.claimant, options.rank, options.check_lease),
+      points_(parts_, options.capture, options.whole_state),
       verifier_(parts_, options.file_check),
       uploads_(
           local, *remote_, context_, points_.recorder(), board_,
@@ -70,6 +72,8 @@ void Destination::start() {
   for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify, Chore::survey})
     parts_.schedule(chore, Duration::zero());
   heartbeat_.start();
+  if (policy_.retention_ms() != 0)
+    parts_.schedule(Chore::expire_versions, milliseconds(policy_.heartbeat_interval_ms()));
 }
 
 void Destination::cancel() {
@@ -133,6 +137,18 @@ BackupStatus Destination::status() const {
   return status;
 }
 
+// Former versions outlast a mistaken deletion for the continuous period. A refusal is no failure, because a
+// key that cannot remove them protects the backup from a hacked server.
+void Destination::expire_versions() {
+  constexpr std::int64_t kRunsPerPeriod = 7;
+  Result<void> done = access_.check_may_write();
+  if (done.has_value())
+    done = remote_->remove_former_versions(local_.clock().wall_ms() - policy_.retention_ms());
+  if (done.has_error() && !cancelled_ && !is_outage(done.error()))
+    LOG_WARN("cannot remove former versions from {}: {}", remote_->url(), done.error().message);
+  parts_.schedule(Chore::expire_versions, milliseconds(policy_.retention_ms() / kRunsPerPeriod + 1));
+}
+
 void Destination::run_chore(Chore chore) {
   // Reports the outcome under `subject`, and repeats a chore that has failed.
   const auto finish = [&](const std::string& subject, const Result<void>& done) {
@@ -168,6 +184,8 @@ void Destination::run_chore(Chore chore) {
       return finish("", prepared([this] { return verifier_.verify_again(); }));
     case Chore::survey:
       return finish(kInternalDirectory, prepared([this] { return verifier_.survey(); }));
+    case Chore::expire_versions:
+      return expire_versions();
   }
 }
 

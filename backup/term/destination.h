@@ -29,6 +29,8 @@ class Destination {
     OnSuperseded on_superseded{};
     /// If set, it logs the commits that capture has not seen yet, so that a restore point has them. Blocks.
     std::function<void()> capture{};
+    PointRecorder::WholeState whole_state{};
+    StoreRank rank = StoreRank::first;
   };
 
   /// `local` outlives it, and its node is the primary of the current epoch.
@@ -76,6 +78,7 @@ class Destination {
   std::string doubt() const;
   Result<void> report_discarded(const std::string& name, const DatabasePoint& point);
   Result<bool> was_recovered(const std::string& name, Checksum checksum) EXCLUDES(recovered_mutex_);
+  void expire_versions();
   void run_chore(Chore chore);
 
   storage::Store& local_;

@@ -61,8 +61,11 @@ BackupStatus describe_history(const History& history, const WantedRetention& wan
 
 }  // namespace
 
-PointMaker::PointMaker(const TermParts& parts, std::function<void()> capture)
-    : p_(parts), capture_(std::move(capture)) {
+PointMaker::PointMaker(const TermParts& parts, std::function<void()> capture,
+                       PointRecorder::WholeState whole_state)
+    : p_(parts),
+      capture_(std::move(capture)),
+      recorder_(p_.local, p_.context, std::bind_front(&PointMaker::add_point, this), std::move(whole_state)) {
   for (const auto& [name, error] : p_.local.damaged()) recorder_.note_unknown(name);
   for (const DeferredDatabase& database :
        value_or(read_deferred(p_.local), {}, "the node has refused to start then"))
@@ -186,6 +189,8 @@ Result<std::int64_t> PointMaker::store_point(const UploadRequest& request, const
   // If the last cut is dropped, the changes that caused it lead to another one.
   for (const std::uint64_t wanted = recorder_.counts().first; recorder_.counts().second < wanted;) {
     if (p_.cancelled || cancelled()) return make_error(Errc::cancelled, "the upload has not finished");
+    if (!recorder_.whole_state())
+      return make_error(Errc::busy, "there is no restore point until the undo is finished");
     const BackupStatus now = p_.board.status();
     for (const std::string& name : p_.board.failing(StatusBoard::Work::upload))
       if (const auto failure = now.failing.find(name);

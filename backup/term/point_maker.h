@@ -10,8 +10,8 @@ namespace sluice::backup {
 /// edits the list of those. Thread-safe.
 class PointMaker {
  public:
-  /// See Destination::Options for `capture`, which may be empty.
-  PointMaker(const TermParts& parts, std::function<void()> capture);
+  /// See Destination::Options for the two functions, which may be empty.
+  PointMaker(const TermParts& parts, std::function<void()> capture, PointRecorder::WholeState whole_state);
 
   PointRecorder& recorder() { return recorder_; }
   HistoryKeeper& history() { return history_; }
@@ -79,7 +79,7 @@ class PointMaker {
   HistoryKeeper history_{p_.remote, p_.policy, p_.local.clock(), p_.lineage, p_.waiters == nullptr, [this] {
                            return p_.uploads.heads();
                          }};
-  PointRecorder recorder_{p_.local, p_.context, std::bind_front(&PointMaker::add_point, this)};
+  PointRecorder recorder_;
 
   mutable Mutex mutex_{"PointMaker"};
   CondVar captured_;

@@ -16,11 +16,7 @@ Result<void> WriteAccess::check_lease() const {
 Result<void> WriteAccess::note_ownership(Result<void> held) {
   if (held.has_value() || !is_owned_elsewhere(held.error())) return held;
   p_.context.on_superseded(Superseded::by_owner, held.error().message);
-  return make_error(
-      Errc::position,
-      held.error().message +
-          "; use another URL, or stop that server and run `sluice repair backup` to continue it "
-          "with this node's data");
+  return make_error(Errc::position, held.error().message + kHowToContinue);
 }
 
 // A successor may have read the backup already, and would then lack whatever this node adds.

@@ -9,10 +9,11 @@ namespace sluice::backup {
 class WriteAccess {
  public:
   /// See Destination::Options for `check_lease`, which may be empty.
-  WriteAccess(const TermParts& parts, const Claimant& claimant, std::function<Result<void>()> check_lease)
+  WriteAccess(const TermParts& parts, const Claimant& claimant, StoreRank rank,
+              std::function<Result<void>()> check_lease)
       : p_(parts),
         check_lease_(std::move(check_lease)),
-        ownership_(p_.remote, p_.local, claimant, Ownership::Standing::leading) {}
+        ownership_(p_.remote, p_.local, claimant, Ownership::Standing::leading, rank) {}
 
   /// Call before a write. While the store fails, the uploads of many databases share one attempt.
   Result<void> prepare() EXCLUDES(mutex_);

@@ -65,6 +65,7 @@ std::shared_ptr<const PointRecorder::HeldFiles> PointRecorder::held_files() cons
 // The databases come first, so that the files of their commits are in the cut (I18). The application's
 // version comes last, so that no cut with a change by a new version has the former one.
 std::set<std::string> PointRecorder::make_cut(FunctionRef<void(Cut&)> note_files) {
+  const std::optional<std::uint64_t> state_before = whole_state();
   std::set<std::string> names;
   {
     MutexLock changes(changes_mutex_);
@@ -88,11 +89,13 @@ std::set<std::string> PointRecorder::make_cut(FunctionRef<void(Cut&)> note_files
   note_files(cut);
   cut.application =
       storage::find_attribute(local_.manifest().find("").attributes, storage::kVersionAttribute);
+  cut.is_torn = !state_before || whole_state() != state_before;
 
   // The label is the time of the last change, if that is known.
   const std::int64_t now_ms = context_.clock.wall_ms();
   {
     MutexLock changes(changes_mutex_);
+    has_manifest_changed_ = has_manifest_changed_ || cut.is_torn;  // the end of the undo needs a cut
     const auto [end, time_ms] = manifest_changed_at_;
     cut.time_ms = end < cut.manifest_end ? now_ms : std::max(cut.time_ms, time_ms);
   }
@@ -102,7 +105,7 @@ std::set<std::string> PointRecorder::make_cut(FunctionRef<void(Cut&)> note_files
   for (auto& [name, position] : cut.databases) {
     position.stop.time_ms = cut.time_ms;
     if (!splits_rename(name)) continue;
-    cut.splits_rename = true;
+    cut.is_torn = true;
     changed(name);
   }
   cuts_.push_back(std::move(cut));
@@ -132,7 +135,7 @@ bool PointRecorder::splits_rename(const std::string& name) const {
 }
 
 bool PointRecorder::may_become_point(const Cut& cut) const {
-  return !cut.splits_rename && (cut.files || cut.held || cut.manifest_end == read_end_);
+  return !cut.is_torn && (cut.files || cut.held || cut.manifest_end == read_end_);
 }
 
 /// An uploader that is behind may skip a cut if the same interval has a later one that is as useful.
@@ -179,7 +182,7 @@ bool PointRecorder::is_only_change(const std::string& name, const Stop& stop) co
   if (cuts_.empty() || !versions_.contains(name) || !versions_.contains("")) return false;
   const Cut& cut = cuts_.front();
   return cut.number == stop.cut && cut.databases.size() == 1 && cut.databases.contains(name) &&
-         !cut.splits_rename && cut.files == versions_.at("").id;
+         !cut.is_torn && cut.files == versions_.at("").id;
 }
 
 void PointRecorder::reached(const std::string& name, const Stop& stop, std::optional<Version> version,
@@ -220,7 +223,7 @@ void PointRecorder::finish_cuts() {
     };
     if (has_any([](const Position& one) { return one.is_open(); })) return;
     if (!cut.files && (!files_ || files_->first < cut.manifest_end)) return;
-    if (!cut.files || cut.splits_rename || has_any([](const Position& one) { return one.is_passed; })) {
+    if (!cut.files || cut.is_torn || has_any([](const Position& one) { return one.is_passed; })) {
       if (cuts_.size() == 1) return;
       merge_into_next(0);
       continue;

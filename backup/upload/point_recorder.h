@@ -28,6 +28,8 @@ class PointRecorder {
   /// upload that is this point by itself, or 0.
   using Complete = std::function<void(std::int64_t time_ms, const Versions& all,
                                       const VersionRecord& application, std::uint32_t mark)>;
+  /// nullopt while the data is partly undone. Otherwise a number that each undo changes. Does not block.
+  using WholeState = std::function<std::optional<std::uint64_t>()>;
   /// A position at which an upload of one database has to end.
   struct Stop {
     std::uint64_t cut = 0;
@@ -36,9 +38,16 @@ class PointRecorder {
     std::int64_t time_ms = 0;  ///< the label of the cut
   };
 
-  /// The references outlive it.
-  PointRecorder(storage::Store& local, const UploadContext& context, Complete complete)
-      : local_(local), context_(context), complete_(std::move(complete)) {}
+  /// The references outlive it. `whole_state` may be empty.
+  PointRecorder(storage::Store& local, const UploadContext& context, Complete complete,
+                WholeState whole_state = {})
+      : local_(local),
+        context_(context),
+        complete_(std::move(complete)),
+        whole_state_(std::move(whole_state)) {}
+
+  /// While it is nullopt, no cut becomes a restore point.
+  std::optional<std::uint64_t> whole_state() const { return whole_state_ ? whole_state_() : 0; }
 
   /// These two do not block, and may be called with a commit lock held.
   void changed(const std::string& name) EXCLUDES(changes_mutex_);
@@ -97,7 +106,7 @@ class PointRecorder {
     Cursor manifest_end = 0;
     std::optional<std::uint64_t> files{};
     std::map<std::string, Position> databases{};  ///< those that have changed since the previous cut
-    bool splits_rename = false;
+    bool is_torn = false;                         ///< it has only a part of a rename or of an undo
     std::shared_ptr<const HeldFiles> held{};
     std::string application{};  ///< storage::kVersionAttribute
     std::uint32_t mark = 0;
@@ -114,6 +123,7 @@ class PointRecorder {
   storage::Store& local_;
   const UploadContext& context_;
   const Complete complete_;
+  const WholeState whole_state_;
 
   mutable Mutex changes_mutex_{"PointRecorder.changes"};
   std::set<std::string> changed_ GUARDED_BY(changes_mutex_);

@@ -691,8 +691,8 @@ Result<bool> restore(RestoreArguments arguments, BackupSource origin) {
     Result<bool> restored = run.run(earliest_ms);
     // Each store has its own TXIDs, and the undo of an update may have replaced the program.
     const bool is_repeatable = run.point_ms() != 0 && a.txid.empty() && !a.around_stop;
-    if (restored.has_value() || !run.has_store_failed() || !is_repeatable || next == stores.end())
-      return restored;
+    const bool may_another_store_help = run.has_store_failed() && is_repeatable && next != stores.end();
+    if (restored.has_value() || !may_another_store_help) return restored;
     earliest_ms = std::max(earliest_ms, run.point_ms() - kSameCutMs);
     print_error(fmt::format("{}; using {} instead", restored.error().message, next->url()));
   }

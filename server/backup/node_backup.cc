@@ -20,6 +20,10 @@ constexpr std::size_t kBackupThreads = 3;
 
 constexpr Duration kFirstAccessPause = std::chrono::seconds(1);
 
+backup::StoreRank rank_of(bool is_first) {
+  return is_first ? backup::StoreRank::first : backup::StoreRank::further;
+}
+
 /// With `needs_writes`, it makes the requests with which a primary begins its term.
 Result<void> check_store(backup::ObjectStore& store, bool needs_writes) {
   const auto check_writable = [&store]() -> Result<void> {
@@ -148,8 +152,8 @@ Result<void> NodeBackup::check_ownership(const backup::Location& location, KeepW
   const bool is_first = &location == &config_.locations.front();
   const auto answered_at = std::make_shared<std::atomic<MonotonicTime>>();
   remote->on_answer([answered_at] { *answered_at = monotonic_now(); });
-  const auto ownership =
-      std::make_shared<backup::Ownership>(*remote, store_, claimant_, backup::Ownership::Standing::starting);
+  const auto ownership = std::make_shared<backup::Ownership>(
+      *remote, store_, claimant_, backup::Ownership::Standing::starting, rank_of(is_first));
   std::string activity = "comparing this node's data with " + remote->url();
   const auto attempt = [&]() -> Result<void> {
     const auto check = std::make_shared<std::packaged_task<Result<void>()>>([this, remote, ownership,
@@ -179,7 +183,8 @@ Result<void> NodeBackup::check_ownership(const backup::Location& location, KeepW
 bool NodeBackup::has_regained_stores() {
   if (lost_ownerships_.empty())
     for (const auto& store : history_->stores())
-      lost_ownerships_.emplace_back(*store, store_, claimant_, backup::Ownership::Standing::starting);
+      lost_ownerships_.emplace_back(*store, store_, claimant_, backup::Ownership::Standing::starting,
+                                    rank_of(lost_ownerships_.empty()));
   for (backup::Ownership& ownership : lost_ownerships_)
     if (const Result<void> checked = ownership.check();
         checked.has_error() && checked.error().code != Errc::stale_epoch)
@@ -289,9 +294,10 @@ void NodeBackup::begin_term(const Term& term) {
   Destinations begun;
   for (auto& store : *stores) {
     backup::Destination::Options options{
-        config_.policy, term.sync.waits(),       {store_.tmp_dir(), quick_check_in_child},
-        nullptr,        term.is_fenced_by_lease, term.check_lease,
-        claimant_,      term.on_superseded,      term.capture};
+        config_.policy,   term.sync.waits(),       {store_.tmp_dir(), quick_check_in_child},
+        nullptr,          term.is_fenced_by_lease, term.check_lease,
+        claimant_,        term.on_superseded,      term.capture,
+        term.whole_state, rank_of(begun.empty())};
     if (!begun.empty())  // without another owner, the first store decides which data counts
       options.on_superseded = [notify = term.on_superseded](backup::Superseded how,
                                                             const std::string& cause) {

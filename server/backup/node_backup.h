@@ -97,6 +97,7 @@ class NodeBackup {
     std::function<Result<void>()> check_lease{};
     backup::OnSuperseded on_superseded{};
     std::function<void()> capture{};
+    backup::PointRecorder::WholeState whole_state{};
   };
   /// Starts the uploads of a primary. The functions of `term` may be called until stop() has returned.
   void begin_term(const Term& term) EXCLUDES(mutex_);

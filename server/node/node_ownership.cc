@@ -13,6 +13,7 @@ NodeBackup::Term NodeImpl::backup_term(const std::shared_ptr<PrimaryRole>& prima
       ignore_error(leading->capture().capture_all([](const auto&, const auto&) { return false; }),
                    "the next point has them");
   };
+  term.whole_state = [this] { return undo_->whole_state(); };
   if (elector_) {
     term.confirm_lease = [this, epoch = primary->epoch()] { return elector_->confirm_lease(epoch); };
     term.is_fenced_by_lease = config_.ephemeral || term.quorum != nullptr;

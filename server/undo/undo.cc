@@ -127,6 +127,11 @@ Result<void> Undo::note_stop() {
   return set_mark(kHarmlessStop);
 }
 
+std::optional<std::uint64_t> Undo::whole_state() const {
+  const std::uint64_t begun = undos_begun_;
+  return is_unfinished_ ? std::nullopt : std::optional(begun);
+}
+
 std::string Undo::problem() const {
   const MutexLock lock(mutex_);
   if (!is_unfinished_) return "";
@@ -159,8 +164,11 @@ Result<void> Undo::perform(const char* plan_file) {
     const auto begin = [&]() -> Result<void> {
       TRY(store_.fs().rename(data + plan_file, data + kAcceptedPlan));
       TRY(store_.fs().sync_directory(data + kStagingDirectory));
-      if (is_undo) TRY(set_mark(kUnfinishedUndo));
-      if (is_undo) is_unfinished_ = true;
+      if (is_undo) {
+        TRY(set_mark(kUnfinishedUndo));
+        is_unfinished_ = true;
+        ++undos_begun_;
+      }
       return clear_mark(kHarmlessStop);
     };
     Target target(*this, *role, begin);

@@ -32,6 +32,8 @@ class Undo {
 
   /// True while the mount may have a part of an undo, and must keep clients out.
   const std::atomic<bool>& is_unfinished() const { return is_unfinished_; }
+  /// See backup::PointRecorder::WholeState.
+  std::optional<std::uint64_t> whole_state() const;
   /// Empty unless is_unfinished().
   std::string problem() const EXCLUDES(mutex_);
 
@@ -52,6 +54,7 @@ class Undo {
   storage::Store& store_;
   const Hooks hooks_;
   std::atomic<bool> is_unfinished_;
+  std::atomic<std::uint64_t> undos_begun_{0};
   std::atomic<bool> is_stopping_{false};
   Mutex work_mutex_{"Undo.work"};  ///< held while the data changes
   Duration pause_ GUARDED_BY(work_mutex_){};

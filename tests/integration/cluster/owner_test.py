@@ -108,6 +108,26 @@ class Owner(BackupCase):
         self.sync(old)
         self.assertEqual(self.restored(), content)
 
+    def test_store_that_has_missed_the_replacement_stops_no_writes(self):
+        second = ["--backup", f"file://{self.root}/second"]
+        old = self.backed_up("old", start=False)
+        old.extra += second
+        old.start()
+        add_rows(old.path("app.db"))
+        self.sync(old)
+        old.stop()
+        new = self.backed_up("new")
+        add_rows(new.path("app.db"))
+        new.stop()
+        new.extra += second
+        new.start()
+        self.assertIn("sluice repair backup", self.sluice("backup", "flush", "--url", new.url, code=1)[0])
+        content = add_rows(new.path("app.db"))
+        self.assertEqual(new.get("/v1/ready")[0], 200)
+        self.sluice("repair", "backup", "--url", new.url)
+        self.sluice("restore", "-o", f"{self.root}/second.db", f"{second[1]}/app.db")
+        self.assertEqual(dump(f"{self.root}/second.db"), content)
+
     def test_trial_that_has_written_nothing_gives_the_backup_back(self):
         old, _ = self.production()
         old.stop()

@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import pathlib
+import re
 import shutil
 import signal
 import socket
@@ -11,6 +12,7 @@ import sqlite3
 import subprocess
 import sys
 import time
+import types
 
 from backup_case import FAST, BackupCase, add_rows, dump, execute, now, retention
 from cases import BINARY, ROOT, USER, as_root, as_user, wait_until
@@ -135,6 +137,24 @@ class Control(ApplicationCase):
             self.wait_state(node, "running")
             self.assertEqual(node.status()["application"].get("exit_status"), None if status == "100" else 1)
 
+    def test_start_ends_what_a_kill_of_all_of_sluice_has_left(self):
+        command = ["sh", "-c", 'setsid env -i sleep 600 & echo $! >>"$0/children"; echo $$ >>"$0/starts"; exec sleep 600', self.root]
+        self.addCleanup(lambda: [os.kill(int(child), signal.SIGKILL) for child in self.lines("children") if not has_exited(int(child))])
+        other = self.server(name="other", command=command)
+        node = self.server(command=command)
+        self.wait_starts(2)
+        spared, left = zip(*(map(int, self.lines(name)) for name in ("starts", "children")), strict=True)
+        runner = int(re.search(r"PPid:\t(\d+)", pathlib.Path(f"/proc/{left[0]}/status").read_text(encoding="ascii"))[1])
+        node.process.send_signal(signal.SIGSTOP)
+        os.kill(runner, signal.SIGKILL)
+        node.kill()
+        self.assertEqual([has_exited(process) for process in left], [False, False])
+        node.start()
+        self.wait_starts(3)
+        self.assertEqual([has_exited(process) for process in left + spared], [True, True, False, False])
+        for server in node, other:
+            server.stop(status=128 + signal.SIGTERM)
+
     def test_node_without_an_application_says_so(self):
         self.backed_up()
         self.assertIn("does not run an application", self.sluice("app", "stop", code=1)[1])
@@ -233,6 +253,22 @@ class Undo(ApplicationCase):
         self.assertEqual((self.state(node), len(self.lines("starts"))), (before, 2))
         self.assertFalse(os.path.exists(f"{node.data}/tmp/restore/plan"))
         node.kill()
+
+    def test_machine_that_is_lost_in_an_undo_leaves_a_whole_state(self):
+        node = self.server()
+        before, moment = self.install(node), now()
+        after = self.upgrade(node)
+
+        def restored():
+            copy = self.output()
+            self.sluice("restore", "--all", "--backup-key-file", f"{self.root}/shop.key", "-o", copy, self.url("shop"))
+            return self.state(types.SimpleNamespace(mount=copy))
+        with interrupted_undo(self, node, moment):
+            self.assertIn("until the undo is finished", self.sluice("backup", "flush", "--url", node.url, code=1)[0])
+            self.assertEqual(restored(), after)
+        self.wait_state(node, "running")
+        self.sync(node)
+        self.assertEqual(restored(), before)
 
     def test_stop_by_the_operator_outlasts_an_undo_whose_command_was_killed(self):
         node = self.server()

@@ -2,7 +2,7 @@
 #include <gtest/gtest.h>
 
 #include "backup/archive/history.h"
-#include "backup/owner/owner_watch.h"
+#include "backup/owner/ownership.h"
 #include "tests/unit/backup/fixtures.h"
 
 namespace sluice::backup::testing {
@@ -34,6 +34,24 @@ TEST_F(BackupOwner, GetsTimeToReturnFromAnOutage) {
     ASSERT_EQ(watch_.check_ended(claim_).error().code, Errc::busy);
   clock_.advance(3'600'000);  // an earlier request of the waiting node fails, just when a heartbeat is due
   EXPECT_EQ(await_end(), 14);
+}
+
+TEST_F(BackupOwner, LivesByItsClaimsAlsoIfTheirAnswersAreLost) {
+  TestNode node(store_, clock_, Policy());
+  clock_.advance(100'000);
+  Ownership successor(store_, node.store(), {"new", 0, 60'000}, Ownership::Standing::starting);
+  ASSERT_TRUE(successor.take_over().has_value());
+  OwnerWatch waiting(store_, clock_);
+  for (int seconds = 0; seconds < 600; seconds += 2, clock_.advance(2000)) {
+    bool loses_answer = seconds < 300;
+    store_.before_request = [&] {
+      return std::exchange(loses_answer, false) ? MemoryStore::Fault::lose_response
+                                                : MemoryStore::Fault::none;
+    };
+    ASSERT_TRUE(successor.renew().has_value()) << seconds;
+    store_.before_request = nullptr;
+    ASSERT_TRUE(waiting.check_ended(read_claim(store_).value()).has_error()) << seconds;
+  }
 }
 
 TEST_F(BackupOwner, TakesItsOwnListOfPointsForNoConflict) {
