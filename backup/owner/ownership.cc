@@ -42,18 +42,13 @@ Claim Ownership::own_claim(std::uint64_t number) const {
   return claim;
 }
 
-// A further store that this cluster has never owned says nothing about its data. It may have been away while
-// this cluster replaced its owner.
-Result<void> Ownership::check(const Claim& claim, Intent intent) {
-  Result<void> checked = check_may_claim(claim, intent);
-  const bool is_unrelated = rank_ == StoreRank::further && intent == Intent::continue_backup &&
-                            !std::ranges::contains(clusters_of(claim), lineage_->cluster);
-  if (checked.has_value() || !is_owned_elsewhere(checked.error()) || !is_unrelated) return checked;
-  return make_error(Errc::invalid_argument, checked.error().message + kHowToContinue);
+// It may have been away while this cluster replaced its owner, so it says nothing about this cluster's data.
+bool Ownership::is_unrelated(const Claim& claim) const {
+  return rank_ == StoreRank::further && !std::ranges::contains(clusters_of(claim), lineage_->cluster);
 }
 
 // A server that has only tried the backup, and has ended, gives it back.
-Result<void> Ownership::check_may_claim(const Claim& claim, Intent intent) {
+Result<void> Ownership::check(const Claim& claim, Intent intent) {
   const bool is_successor = self_.is_elected && claim.claimant.is_elected &&
                             claim.cluster == lineage_->cluster && claim.epoch > lineage_->number();
   if (is_successor && intent == Intent::continue_backup)
@@ -82,13 +77,17 @@ Result<void> Ownership::check_may_claim(const Claim& claim, Intent intent) {
 Result<void> Ownership::check() {
   const MutexLock lock(mutex_);
   TRY_ASSIGN(const Claim claim, read_claim(store_));
-  return check(claim, Intent::continue_backup);
+  return is_unrelated(claim) ? Result<void>() : check(claim, Intent::continue_backup);
 }
 
 Result<void> Ownership::acquire(Intent intent) {
   const MonotonicTime began = local_.clock().now();
   TRY_ASSIGN(const Claim former, read_claim(store_));
-  TRY(check(former, intent));
+  const Result<void> checked = check(former, intent);
+  if (checked.has_error() && is_owned_elsewhere(checked.error()) && intent == Intent::continue_backup &&
+      is_unrelated(former))
+    return make_error(Errc::invalid_argument, checked.error().message + kHowToContinue);
+  TRY(checked);
   former_clusters_ = clusters_of(former);
   const Result<void> written = write_claim(store_, own_claim(former.number + 1), local_.clock().wall_ms());
   // The owner of a full store must still be able to expire its objects.

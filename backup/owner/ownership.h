@@ -36,9 +36,10 @@ class Ownership {
   /// Succeeds if the node may continue the backup with its own data. Changes no claim.
   ///   Errc::position     another cluster has continued the backup
   ///   Errc::stale_epoch  a later primary of this cluster has claimed it
-  ///   Errc::invalid_argument  a further store is another's, who has not got it from this cluster
+  /// Also succeeds for a further store that this cluster has never owned.
   Result<void> check() EXCLUDES(mutex_);
   /// Like check(), and then claims the backup. Makes no request within the ownership_period().
+  /// Errc::invalid_argument if such a store is another's.
   Result<void> hold() EXCLUDES(mutex_);
   /// Claims the backup whatever it has, for a node that restores or replaces that.
   Result<void> take_over() EXCLUDES(mutex_);
@@ -55,8 +56,9 @@ class Ownership {
   enum class Intent { continue_backup, take_over };
 
   bool is_own(const Claim& claim) const;
+  /// True for a further store that this cluster has never owned.
+  bool is_unrelated(const Claim& claim) const;
   Result<void> check(const Claim& claim, Intent intent) REQUIRES(mutex_);
-  Result<void> check_may_claim(const Claim& claim, Intent intent) REQUIRES(mutex_);
   Result<void> acquire(Intent intent) REQUIRES(mutex_);
   Result<void> confirm(Intent intent) REQUIRES(mutex_);
   Claim own_claim(std::uint64_t number) const REQUIRES(mutex_);

@@ -11,6 +11,7 @@
 #include "base/parallel.h"
 #include "base/utf8.h"
 #include "net/bucket/signature.h"
+#include "storage/tree/manifest/manifest_format.h"
 #include "storage/types/ids.h"
 
 namespace sluice::backup {
@@ -123,9 +124,30 @@ class BucketStore final : public ObjectStore {
     return {};
   }
 
-  Result<void> remove_former_versions(std::int64_t before_ms) override {
+  Result<void> remove_former_versions(std::int64_t age_ms) override {
     if (!removes_former_versions_) return {};
-    return backup::remove_former_versions(connection_.client(), connection_, prefix_, before_ms);
+    TRY_ASSIGN(const auto recent, list(kInternalDirectory, ""));
+    if (recent.empty()) return {};
+    const std::int64_t store_time_ms = std::ranges::max(recent, {}, &ObjectInfo::stored_ms).stored_ms;
+    std::map<std::string, bool> has_other_backup;
+    const auto is_own = [&](const std::string& full_key) -> Result<bool> {
+      const std::string key = full_key.substr(prefix_.size());
+      if (key.starts_with(kInternalDirectory) || key.starts_with(kTreeDirectory)) return true;
+      if (!key.ends_with(".ltx")) return false;
+      // The key is DIRECTORY/DATABASE/LEVEL/OBJECT.
+      for (const std::string& directory :
+           storage::directories_above(storage::manifest_parent(storage::manifest_parent(key)))) {
+        if (directory.empty()) continue;
+        if (!has_other_backup.contains(directory)) {
+          TRY_ASSIGN(const auto internal, list(directory + "/" + kInternalDirectory, ""));
+          has_other_backup[directory] = !internal.empty();
+        }
+        if (has_other_backup.at(directory)) return false;
+      }
+      return true;
+    };
+    return backup::remove_former_versions(connection_.client(), connection_,
+                                          {prefix_, is_own, store_time_ms - age_ms});
   }
 
   // An old version of the probe is worthless, and enabling the versioning again changes nothing.

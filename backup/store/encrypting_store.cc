@@ -146,8 +146,8 @@ class EncryptingStore final : public ObjectStore {
   void cancel() override { store_->cancel(); }
   std::uint64_t requests() const override { return store_->requests(); }
   Result<std::string> find_way_to_destroy() override { return store_->find_way_to_destroy(); }
-  Result<void> remove_former_versions(std::int64_t before_ms) override {
-    return store_->remove_former_versions(before_ms);
+  Result<void> remove_former_versions(std::int64_t age_ms) override {
+    return store_->remove_former_versions(age_ms);
   }
   std::uint64_t activity() const override { return store_->activity(); }
   void on_answer(const std::function<void()>& listener) override { store_->on_answer(listener); }

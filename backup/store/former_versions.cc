@@ -33,17 +33,20 @@ void find_expired(Versions versions, std::int64_t before_ms, Expired& expired) {
 }  // namespace
 
 Result<void> remove_former_versions(const net::BucketClient& client, net::BucketClient::Send send,
-                                    const std::string& prefix, std::int64_t before_ms) {
+                                    const FormerVersions& which) {
   std::map<std::string, Versions> keys;
   for (std::optional<net::ObjectVersion> after(std::in_place); after;) {
-    TRY_ASSIGN(net::VersionListing page, client.list_versions(prefix, *after, send));
+    TRY_ASSIGN(net::VersionListing page, client.list_versions(which.prefix, *after, send));
     after = std::move(page.last);
     for (net::ObjectVersion& version : page.versions)
-      if (version.key.starts_with(prefix)) keys[version.key].push_back(std::move(version));
+      if (version.key.starts_with(which.prefix)) keys[version.key].push_back(std::move(version));
     Expired expired;
     // The next page may have more of the last key.
-    while (keys.size() > (after ? 1 : 0))
-      find_expired(std::move(keys.extract(keys.begin()).mapped()), before_ms, expired);
+    while (keys.size() > (after ? 1 : 0)) {
+      auto complete = keys.extract(keys.begin());
+      TRY_ASSIGN(const bool is_included, which.includes(complete.key()));
+      if (is_included) find_expired(std::move(complete.mapped()), which.before_ms, expired);
+    }
     TRY(client.remove_versions(expired.former, send));
     TRY(client.remove_versions(expired.latest_marks, send));
   }

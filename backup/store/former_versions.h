@@ -4,9 +4,15 @@
 
 namespace sluice::backup {
 
-/// Removes the versions below `prefix` that were replaced or deleted before `before_ms`, and then the marks
-/// of those deletions. Changes nothing that a reader of the latest versions sees. Blocks.
+struct FormerVersions {
+  std::string prefix;
+  FunctionRef<Result<bool>(const std::string& key)> includes;  ///< for the keys below `prefix`
+  std::int64_t before_ms = 0;  ///< they were replaced or deleted earlier, by the store's clock
+};
+
+/// Removes them, and then the marks of those deletions. Changes nothing that a reader of the latest versions
+/// sees. Blocks.
 Result<void> remove_former_versions(const net::BucketClient& client, net::BucketClient::Send send,
-                                    const std::string& prefix, std::int64_t before_ms);
+                                    const FormerVersions& which);
 
 }  // namespace sluice::backup

@@ -59,9 +59,8 @@ class ObjectStore {
     return std::string("a directory keeps no former versions");
   }
 
-  /// Removes the content that was replaced or deleted before `before_ms`, if the store would keep it for
-  /// ever.
-  virtual Result<void> remove_former_versions(std::int64_t /*before_ms*/) { return {}; }
+  /// Removes the content that was replaced or deleted over `age_ms` ago, if the store would keep it for ever.
+  virtual Result<void> remove_former_versions(std::int64_t /*age_ms*/) { return {}; }
 
   /// The objects at any depth below `directory`, whose keys sort after `after`, in no order. A directory is
   /// empty for the root, and otherwise ends in '/'.

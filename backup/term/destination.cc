@@ -72,8 +72,7 @@ void Destination::start() {
   for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify, Chore::survey})
     parts_.schedule(chore, Duration::zero());
   heartbeat_.start();
-  if (policy_.retention_ms() != 0)
-    parts_.schedule(Chore::expire_versions, milliseconds(policy_.heartbeat_interval_ms()));
+  parts_.schedule(Chore::expire_versions, milliseconds(policy_.heartbeat_interval_ms()));
 }
 
 void Destination::cancel() {
@@ -141,12 +140,16 @@ BackupStatus Destination::status() const {
 // key that cannot remove them protects the backup from a hacked server.
 void Destination::expire_versions() {
   constexpr std::int64_t kRunsPerPeriod = 7;
-  Result<void> done = access_.check_may_write();
-  if (done.has_value())
-    done = remote_->remove_former_versions(local_.clock().wall_ms() - policy_.retention_ms());
+  if (access_.prepare().has_error()) return parts_.schedule(Chore::expire_versions, kRepairPause);
+  std::int64_t period_ms = 0;
+  points_.history().inspect([&period_ms](const History& history) {
+    if (history.damage.empty()) period_ms = history.retention[Keep::within];
+  });
+  const Result<void> done = period_ms != 0 ? remote_->remove_former_versions(period_ms) : Result<void>();
   if (done.has_error() && !cancelled_ && !is_outage(done.error()))
     LOG_WARN("cannot remove former versions from {}: {}", remote_->url(), done.error().message);
-  parts_.schedule(Chore::expire_versions, milliseconds(policy_.retention_ms() / kRunsPerPeriod + 1));
+  parts_.schedule(Chore::expire_versions,
+                  milliseconds(period_ms != 0 ? period_ms / kRunsPerPeriod + 1 : Policy::kDay));
 }
 
 void Destination::run_chore(Chore chore) {

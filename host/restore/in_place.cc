@@ -146,7 +146,10 @@ class InPlaceRestore {
   }
 
   Result<void> save_present() {
-    if (description_.has_unfinished_undo) return observe();  // the last point has the state before that undo
+    if (description_.has_unfinished_undo) {
+      TRY_ASSIGN(const NodeDescription now, node_.describe());
+      if (now.has_unfinished_undo) return observe();  // the last point has the state before that undo
+    }
     if (!std::exchange(has_announced_upload_, true)) print_line("uploading the present state");
     const Result<std::string> saved = save(options_.force ? NodeApi::Limit(kLastUploadLimit) : std::nullopt);
     if (downloads_.is_interrupted()) return make_error(Errc::cancelled, "interrupted");

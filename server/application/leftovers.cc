@@ -44,6 +44,7 @@ void set_application_mark(std::uint64_t mark) {
 void kill_leftovers(int data_dir) {
   if (::flock(data_dir, LOCK_EX | LOCK_NB) != 0 || !has_own_proc()) return;
   const std::uint64_t mark = application_mark(data_dir);
+  if (has_mark("self", mark)) return;  // it was started from one of them, such as a shell
   const MonotonicTime deadline = deadline_in(std::chrono::seconds(5));
   for (bool has_found = true; has_found && monotonic_now() < deadline;) {
     std::vector<UniqueFd> killed;

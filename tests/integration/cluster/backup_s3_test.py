@@ -165,19 +165,25 @@ class Store(S3Case):
 
     def test_former_versions_go_after_the_retention_and_nothing_returns(self):
         self.server.request("PUT", "?versioning=", "--data", "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>")
-        for method, key in [("PUT", "prod/.sluice/gone"), ("DELETE", "prod/.sluice/gone"), ("PUT", "other/gone"), ("DELETE", "other/gone")]:
-            self.assertIsNotNone(self.server.request(method, "/" + key, "--data", "secret"))
+        node = self.node("primary", extra=["--backup", self.url(), *FAST, *retention("2s")])
+        add_rows(node.path("app.db"))
+        node.stop()
+        others = "other/gone", "prod/notes.txt", "prod/nested/app.db/0000/gone.ltx"
+        for key in "prod/.sluice/gone", *others:
+            for method in "PUT", "DELETE":
+                self.assertIsNotNone(self.server.request(method, "/" + key, "--data", "secret"))
+        self.server.request("PUT", "/prod/nested/.sluice/probe", "--data", "x")
         # More versions of one key than a page of the listing has.
         self.assertIsNotNone(self.server.request("PUT", "/prod/.sluice/busy?[1-1001]=", "--data", "x"))
 
         def versions(prefix):
             return self.server.request("GET", f"?prefix={prefix.replace('/', '%2F')}&versions=").count(b"<VersionId>")
         self.assertEqual((versions("prod/.sluice/gone"), versions("prod/.sluice/busy")), (2, 1000))
-        self.options = "&remove-former-versions=true"
-        node = self.node("primary", extra=["--backup", self.url(), *FAST, *retention("2s")])
+        node.extra[1] += "&remove-former-versions=true"
+        node.start()
         content = add_rows(node.path("app.db"))
-        wait_until(lambda: (versions("prod/.sluice/gone"), versions("prod/.sluice/busy")) == (0, 1), 60, node.log_tail)
-        self.assertEqual(versions("other/gone"), 2)
+        wait_until(lambda: (versions("prod/.sluice/gone"), versions("prod/.sluice/busy")) == (0, 1), 30, node.log_tail)
+        self.assertEqual([versions(key) for key in others], [2, 2, 2])
         self.sync(node)
         self.assertEqual(self.restored(), content)
 
