@@ -584,16 +584,18 @@ bool FileOps::needs_fallback(const Op& op) const {
 void FileOps::getattr(Request request, InodeId node, bool by_handle) {
   struct stat st{};
   FileKind kind{};
+  const std::optional<struct stat> found = retries_.take_attributes(request.thread_id(), node);
+  const auto refuse = [&] { found ? void(request.attr(*found, 0)) : retries_.refuse(request); };
   const int err = open_nodes_.stat_node(node, st, kind);
   if (fence_.is_stale(node)) {
     if (fence_.answer_revoker(request, node)) return;
-    if (!by_handle || err != 0) return retries_.refuse_getattr(request, node);
+    if (!by_handle || err != 0) return refuse();
     request.attr(st, 0);
     return;
   }
   if (kind == FileKind::plain) hard_links::keep_kernel_link_count(p_, node);
-  if (err == ESTALE && kind == FileKind::plain) return getattr_replaced(std::move(request), node);
-  if (err != 0) return err == ESTALE ? retries_.refuse_getattr(request, node) : request.error(err);
+  if (err == ESTALE && kind == FileKind::plain && !found) return getattr_replaced(std::move(request), node);
+  if (err != 0) return err == ESTALE ? refuse() : request.error(err);
   request.attr(st, names_.attr_timeout_s(kind, st),
                request.is_statx() ? open_nodes_.birth_time(node) : std::nullopt);
 }

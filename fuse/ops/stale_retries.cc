@@ -22,19 +22,24 @@ void StaleRetries::refuse(Request& request, std::string fetched) {
   request.error(ESTALE);
 }
 
-// If a client has the node open, the request may be SQLite's fstat(2), which has to fail (I11).
-void StaleRetries::refuse_getattr(Request& request, InodeId node) {
-  const auto view = open_nodes_.find_node(node);
+// SQLite's fstat(2) has to fail (I11). The request is none if the node is not open, or if the thread's own
+// lookup has left the kernel without attributes, so that it must ask for them next.
+std::optional<struct stat> StaleRetries::take_attributes(pid_t thread, InodeId node) {
   std::optional<EntryReply> found;
+  std::ptrdiff_t holds = 0;
   {
     MutexLock lock(mutex_);
-    const auto retry = retries_.find(request.thread_id());
-    if (retry != retries_.end() && view &&
-        std::cmp_less_equal(view->opens, std::ranges::count(held_, node, &Retry::node)))
-      found = std::exchange(retry->second.found, std::nullopt);
+    const auto retry = retries_.find(thread);
+    if (retry == retries_.end()) return std::nullopt;
+    const std::optional<EntryReply>& last = retry->second.found;
+    if (!last || last->node != node) return std::nullopt;
+    found = std::exchange(retry->second.found, std::nullopt);
+    holds = std::ranges::count(held_, node, &Retry::node);
   }
-  if (!found || found->node != node) return refuse(request);
-  request.attr(found->attr, 0);
+  const auto view = open_nodes_.find_node(node);
+  const bool follows_lookup = thread != 0 && found->attr_timeout_s == 0;
+  return follows_lookup || (view && std::cmp_less_equal(view->opens, holds)) ? std::optional(found->attr)
+                                                                             : std::nullopt;
 }
 
 void StaleRetries::remember(pid_t thread, const EntryReply& reply) {

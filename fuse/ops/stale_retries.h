@@ -27,8 +27,9 @@ class StaleRetries {
 
   /// Answers `request` with ESTALE. `fetched` is the path that it has fetched from the primary, if any.
   void refuse(Request& request, std::string fetched = {}) EXCLUDES(mutex_);
-  /// Like refuse(), for a GETATTR. If it repeats a stat(2), it gets the attributes from remember() instead.
-  void refuse_getattr(Request& request, InodeId node) EXCLUDES(mutex_);
+  /// Call for each GETATTR. If it repeats a stat(2), returns the attributes from remember(), which it must
+  /// get in place of ESTALE.
+  std::optional<struct stat> take_attributes(pid_t thread, InodeId node) EXCLUDES(mutex_);
   /// Call if a lookup fails, after which the thread's call ends or creates the file.
   void forget(pid_t thread) EXCLUDES(mutex_);
   /// True if the thread's lookup follows refuse().
