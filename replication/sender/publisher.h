@@ -54,7 +54,6 @@ struct PublisherOptions {
   OutputGate* gate = nullptr;     ///< if set, it decides when the replicas get confirmations; likewise
   Duration confirmation_delay{};  ///< the frames that are sent within it share one confirmation
   std::function<bool()> is_starting_application{};  ///< see Heartbeat; optional, and must not block
-  std::function<ClusterUrls()> cluster_urls{};      ///< optional, and must not block
   int stop_wait_ms = 3000;                          ///< how long stop() waits for final acknowledgements
 };
 
@@ -82,7 +81,6 @@ struct ReplicaStatus {
   bool is_member = true;                        ///< see ReplicaSession::is_member()
   std::string holder{};       ///< ReplicaRights::holder; empty if the credential has the role member
   std::uint64_t counter = 0;  ///< the value that the replica has stored for `adopted`
-  bool is_reader = false;     ///< see Hello
 };
 
 /// Register it as the store's observer. Runs sockets on its own thread and file I/O on `pool`. Thread-safe.

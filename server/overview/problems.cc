@@ -149,14 +149,6 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
     list.add(Kind::configuration, Severity::warning,
              "this node is the only member, so each quorum commit is on one disk only",
              "start two more nodes");
-  else if (status.election && !status.is_ephemeral && !status.election->members.empty() &&
-           status.election->members.size() + static_cast<std::size_t>(std::ranges::count_if(
-                                                 status.replicas, &replication::ReplicaStatus::is_reader)) <
-               status.election->listed)
-    list.add(Kind::election, Severity::warning,
-             fmt::format("the cluster has {} members, and lease.members lists {} nodes",
-                         status.election->members.size(), status.election->listed),
-             "start the others, or remove them from that list");
   list.add_each(Kind::election, status.replicas, Severity::warning, "members have a new address or disk",
                 "wait before you stop another node",
                 [&status](const auto& replica) { return describe_unrecorded_member(status, replica); });
@@ -250,10 +242,6 @@ void add_application_problems(ProblemList& list, const ApplicationStatus& applic
     list.add(Kind::application, Severity::error,
              "the application does not answer the proxy: " + status.proxy->application_failure,
              "check the application's log");
-  if (status.proxy && status.proxy->has_stray_writes)
-    list.add(Kind::application, Severity::warning,
-             "a program has tried to write on this replica outside a request, and has got an error",
-             "run background jobs and migrations on a node that can be the primary");
   const bool is_empty = status.databases.empty() && status.files == 0 && status.pending_databases == 0;
   if (is_empty && application.up_for > kTimeForFirstFile && status.role == storage::Role::primary)
     list.add(Kind::no_data, Severity::warning,
