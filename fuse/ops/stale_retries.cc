@@ -37,6 +37,7 @@ std::optional<struct stat> StaleRetries::take_attributes(pid_t thread, InodeId n
     holds = std::ranges::count(held_, node, &Retry::node);
   }
   const auto view = open_nodes_.find_node(node);
+  if (!found) return std::nullopt;
   const bool follows_lookup = thread != 0 && found->attr_timeout_s == 0;
   return follows_lookup || (view && std::cmp_less_equal(view->opens, holds)) ? std::optional(found->attr)
                                                                              : std::nullopt;
