@@ -80,6 +80,8 @@ Protection protection_of(const ClusterStatus& status) {
   if (primary == status.nodes.end() || !is_own_report(primary->state))
     return {elsewhere, 0,
             "This node is only a copy: `sluice status` on the primary shows whether the data is protected"};
+  if (std::ranges::contains(status.problems, ProblemKind::restoring, &Problem::kind))
+    return {at_risk, 0, "At risk: the node has not finished restoring its data"};
   std::optional<std::int64_t> replica_lag_ms;
   for (const ClusterNode& node : status.nodes)
     if (!node.is_primary && node.lag_ms &&

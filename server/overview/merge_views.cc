@@ -90,7 +90,9 @@ void add_cluster_problems(ClusterStatus& all) {
     all.problems.insert(all.problems.begin(),
                         {ProblemKind::no_primary, Severity::error, "no primary is known to be running",
                          "see the problems below; with a lease store, an election takes about one TTL"});
-  if (all.nodes.size() == 1 && all.nodes.front().is_primary && all.backups.empty())
+  const bool is_lone_primary = all.nodes.size() == 1 && all.nodes.front().is_primary;
+  const bool awaits_backup = std::ranges::contains(all.problems, ProblemKind::restoring, &Problem::kind);
+  if (is_lone_primary && all.backups.empty() && !awaits_backup)
     all.problems.push_back({ProblemKind::no_copy, Severity::warning,
                             "only this node has the data: it has no backup, and no replica is connected",
                             "start it with --backup URL, or start a replica"});

@@ -32,6 +32,7 @@ class Owner(BackupCase):
         def go_on_and_stop():
             try:
                 new.await_refusal("is running, and owns the backup")
+                self.assertNotIn("no backup", self.sluice("status", "--url", new.url)[0])
                 return add_rows(old.path("app.db"))
             finally:
                 old.stop()
