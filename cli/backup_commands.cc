@@ -20,6 +20,7 @@
 #include "host/cluster_table.h"
 #include "host/restore/backup_source.h"
 #include "host/volume_mount.h"
+#include "net/json_text.h"
 #include "process/table.h"
 #include "server/maintenance/database_files.h"
 
@@ -170,6 +171,15 @@ Result<bool> generate_backup_key(const BackupArguments& a) {
   return true;
 }
 
+/// A node fails only the verification that finds a loss, because nothing can bring those points back.
+void print_known_losses(const ApiClient& client) {
+  boost::json::object status = value_or(host::get_status(client), {}, "the verification has its own result");
+  if (!status["backups"].is_array()) return;
+  for (const boost::json::value& store : status["backups"].get_array())
+    if (const std::string lost = net::json_text(store, "/lost_points"); !lost.empty())
+      print_error(fmt::format("warning: {} lacks restore points: {}", net::json_text(store, "/url"), lost));
+}
+
 Result<bool> run_on_primary(const BackupArguments& a, const std::string& action, const char* success) {
   // A server that has lost its backup has stepped down, and knows no primary.
   TRY_ASSIGN(const ApiClient own, host::make_client(a));
@@ -201,6 +211,7 @@ Result<bool> run_on_primary(const BackupArguments& a, const std::string& action,
     print_line(
         fmt::format("{}{}: {}", outcome.url, outcome.name.empty() ? " (files)" : "/" + outcome.name, result));
   }
+  if (action == "verify") print_known_losses(client);
   return std::ranges::all_of(outcomes,
                              [](const host::BackupOutcome& outcome) { return outcome.error.empty(); });
 }

@@ -131,6 +131,7 @@ class Points(HistoryCase):
         self.sluice("restore", "--all", "--point", "release", "-o", self.output(), self.url(), code=1)
         self.sync(node)
         self.assertEqual(self.restored_all(), latest)
+        self.assertRegex(self.sluice("backup", "verify", "--url", node.url)[1], "lacks restore points.*release")
 
     def test_loss_of_the_newest_list_is_reported(self):
         node = self.backed_up()
