@@ -16,6 +16,7 @@
 #include "net/url/url.h"
 #include "storage/sqlite/database_header.h"
 #include "storage/tree/file_placement.h"
+#include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/wal/fresh_wal.h"
 
@@ -282,10 +283,14 @@ Result<void> Recovery::choose_moment() {
   auto history = read_history(*restore_from_);
   if (history.has_error() && !restore_time_ms_ && is_object_damage(history.error())) history = History();
   TRY(history);
-  const Result<Moment> moment = restore_time_ms_
-                                    ? Moment::at(*history, *restore_time_ms_)
-                                    : Moment::latest(*history, inventories_.at(restore_from_.get()));
+  Result<Moment> moment = restore_time_ms_ ? Moment::at(*history, *restore_time_ms_)
+                                           : Moment::latest(*history, inventories_.at(restore_from_.get()));
   if (moment.has_error()) return with_context("correct --restore-timestamp", moment.error());
+  if (moment->is_latest() && history->latest() != nullptr) {  // this node's backup lacks the point of an undo
+    Tree tree;
+    TRY(moment->read_files(*restore_from_, tree, {}));
+    if (is_within_undo(tree)) moment = Moment(*history, *history->latest());
+  }
   TRY(restore_from_->hold(*history, *moment, [](const std::string&) { return true; }));
   set_moment(*moment);
   if (!moment_.is_latest())
@@ -504,6 +509,14 @@ Result<void> Recovery::download_tree() {
     return std::pair(one.second.points != 0 && !one.second.damage, one.second.origin.time_ms);
   });
   Tree& latest = trees.front().second;
+  // After damage, the files may be older than the databases, whose later commits an undo would erase.
+  if (is_within_undo(latest) &&
+      std::ranges::any_of(trees, [](const auto& one) { return one.second.damage.has_value(); })) {
+    std::string& encoded = latest.entries.at("").attributes;
+    storage::Attributes attributes = storage::decode_attributes(encoded).value_or(storage::Attributes());
+    attributes.erase(storage::kUndoAttribute);
+    encoded = storage::encode_attributes(attributes);
+  }
   const bool has_served =
       local_.manifest().file_count() != 0 ||
       (staged_.empty() && deferred_.empty() && latest.origin.cluster == local_.epochs().lineage()->cluster &&

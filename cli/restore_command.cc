@@ -21,8 +21,8 @@ Result<bool> run_restore(RestoreArguments a) {
   if (a.source.empty() && is_copy && a.output.empty())
     return make_error(Errc::invalid_argument, "name what to restore, or a directory for everything with -o");
   TRY_ASSIGN(const host::BackupSource origin, host::find_backup_source(a, a.source, a.key_file));
-  const auto containers =
-      a.keeps_running || a.is_dry_run ? RunningContainers::allowed : RunningContainers::refused;
+  const auto containers = a.writers != host::Writers::stopped || a.is_dry_run ? RunningContainers::allowed
+                                                                              : RunningContainers::refused;
   TRY_ASSIGN(const auto volume, is_copy ? nullptr : host::mount_idle_volume(a, containers));
   return host::restore(a, origin);
 }
@@ -54,6 +54,15 @@ void add_restore_commands(CLI::App& app, Command& selected) {
       "Downloads the differences while the application runs. Then stops it, changes the data, and starts it "
       "again. Run it on the primary.");
   on_selected(undo, undone, selected, run_restore);
+
+  auto* finish =
+      app.add_subcommand("internal-finish-undo", "Return the parent node's half undone data to POINT")
+          ->group("");
+  const auto finished = std::make_shared<RestoreArguments>();
+  finished->mode = RestoreArguments::Mode::undo;
+  finished->writers = host::Writers::kept_out_by_node;
+  finish->add_option("POINT", finished->point)->required();
+  on_selected(finish, finished, selected, run_restore);
 
   auto* command = app.add_subcommand("restore", "Restore some databases or files, or a copy of everything");
   const auto a = std::make_shared<RestoreArguments>();
@@ -96,8 +105,9 @@ void add_restore_commands(CLI::App& app, Command& selected) {
       ->needs(in_place)
       ->excludes(all);
   command
-      ->add_flag("--keep-running", a->keeps_running,
-                 "do not stop the application; each database changes in one transaction")
+      ->add_flag_callback(
+          "--keep-running", [a] { a->writers = host::Writers::running; },
+          "do not stop the application; each database changes in one transaction")
       ->needs(in_place);
   command->add_flag("--dry-run", a->is_dry_run, "with --in-place, only print what would change")
       ->needs(in_place);

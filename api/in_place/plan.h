@@ -21,6 +21,7 @@ struct WantedState {
   storage::ManifestEntries parents{};  ///< the directories above `entries`, in case they are missing
   std::string service_user{};          ///< see storage::kServiceUserAttribute; may be empty
   std::string version{};  ///< see storage::kVersionAttribute; an undo records it, unless it is empty
+  std::string point{};    ///< of an undo; see storage::kUndoAttribute
 };
 
 struct PresentState : NodeContents {

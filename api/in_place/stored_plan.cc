@@ -57,6 +57,7 @@ std::string encode_plan(const StoredPlan& plan) {
                                                            {"databases", std::move(databases)},
                                                            {"user", net::percent_encode(wanted.service_user)},
                                                            {"version", net::percent_encode(wanted.version)},
+                                                           {"point", net::percent_encode(wanted.point)},
                                                            {"damaged", std::move(damaged)},
                                                            {"force", plan.force}});
 }
@@ -81,6 +82,7 @@ Result<StoredPlan> decode_plan(std::string_view text) {
     }
     wanted.service_user = text_of(facts.at("user"));
     wanted.version = text_of(facts.at("version"));
+    wanted.point = text_of(facts.at("point"));
     for (const boost::json::value& path : facts.at("damaged").as_array()) plan.damaged.insert(text_of(path));
     plan.force = facts.at("force").as_bool();
   } catch (const std::exception& e) {

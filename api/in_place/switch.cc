@@ -21,7 +21,7 @@ class Switch {
   Switch(StoredPlan plan, const std::string& mountpoint, const std::string& data_dir, SwitchTarget& target)
       : plan_(std::move(plan)), mountpoint_(mountpoint), data_dir_(data_dir), target_(target) {}
 
-  // A replica can forward a write although clients are kept out, so an undo looks again.
+  // A write may have begun before clients were kept out, so an undo looks again.
   Result<void> run() {
     constexpr int kMaxRounds = 5;
     TRY_ASSIGN(std::vector<Change> changes, find_changes());

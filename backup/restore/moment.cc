@@ -2,6 +2,7 @@
 
 #include "base/clock.h"
 #include "base/parallel.h"
+#include "storage/tree/manifest/extended_attributes.h"
 
 namespace sluice::backup {
 
@@ -76,6 +77,12 @@ Result<void> Moment::read_files(ObjectStore& store, Tree& tree, const Inventory&
   if (files != versions_->end()) return read_tree_version(store, files->second.id, tree);
   tree = {};
   return {};
+}
+
+bool is_within_undo(const Tree& tree) {
+  const auto top = tree.entries.find("");
+  return top != tree.entries.end() &&
+         !storage::find_attribute(top->second.attributes, storage::kUndoAttribute).empty();
 }
 
 void add_latest_point(const History& history, Inventory& inventory) {

@@ -50,6 +50,9 @@ class Moment {
   std::optional<Target> target_of_unknown_;
 };
 
+/// True if the uploads that end with `tree` have only a part of an undo. No restore point of a primary does.
+bool is_within_undo(const Tree& tree);
+
 /// Raises `inventory` to the last restore point, which can be a minute newer. An empty one stays empty,
 /// because an operator removes the heartbeat to go on without lost objects.
 void add_latest_point(const History& history, Inventory& inventory);

@@ -72,7 +72,7 @@ class CaptureImpl final : public Capture, SideFileObserver {
   Result<void> capture_now(const std::string& name) override;
   Result<void> check_logged(const std::string& name) override;
   void publish_files(storage::OpenFileRule rule) override { tree_.publish_all(rule); }
-  Result<void> set_application_attribute(const std::optional<std::string>& value) override;
+  Result<void> commit_root_attribute(const char* name, const std::optional<std::string>& value) override;
   Result<void> set_root_attribute(const char* name, const std::optional<std::string>& value) override;
   using Capture::capture_all;
   Result<void> capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) override;
@@ -482,12 +482,12 @@ Result<void> CaptureImpl::set_root_attribute(const char* name, const std::option
   return {};
 }
 
-Result<void> CaptureImpl::set_application_attribute(const std::optional<std::string>& value) {
-  TRY(set_root_attribute(storage::kApplicationAttribute, value));
+Result<void> CaptureImpl::commit_root_attribute(const char* name, const std::optional<std::string>& value) {
+  TRY(set_root_attribute(name, value));
   if (tree_.sync_tree("") == Published::yes) return {};
   return make_error(Errc::unavailable,
-                    "the application's stop or start has not reached the other nodes, so a failover can undo "
-                    "it; see `sluice status`");
+                    "that step has not reached the other nodes or the backup, so a failover can lose it; see "
+                    "`sluice status`");
 }
 
 // The mount refuses the database's files until the last step, so they have no clients.

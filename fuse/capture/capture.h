@@ -66,10 +66,10 @@ class Capture : public Observer {
     return capture_all(
         [](const auto& database, const Error& error) { return is_replicated(database, error); });
   }
-  /// Sets or removes storage::kApplicationAttribute, and waits until a failover would keep that.
+  /// Sets or removes one of the node's attributes of the root, and waits until a failover would keep that.
   /// Errc::unsupported if the file system has no extended attributes.
-  virtual Result<void> set_application_attribute(const std::optional<std::string>& value) = 0;
-  /// The same for any of the node's attributes of the root, but it waits for no other node and no backup.
+  virtual Result<void> commit_root_attribute(const char* name, const std::optional<std::string>& value) = 0;
+  /// The same, but it waits for no other node and no backup.
   virtual Result<void> set_root_attribute(const char* name, const std::optional<std::string>& value) = 0;
   /// True if capture_all() would log nothing, and would succeed. May be false needlessly. It may
   /// wait for one poll of the tailer and read WAL headers, but never waits for a sync or a client.

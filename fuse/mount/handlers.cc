@@ -190,6 +190,9 @@ struct Handlers {
                     fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
       const bool is_mapped = fi->writepage != 0;
+      // A client that had the file open on a replica is still there when the promotion finds an undo.
+      const bool may_be_refused = !is_mapped && ops.only_writer.keeps_clients_out();
+      if (const int refusal = may_be_refused ? ops.only_writer.refusal(r, true) : 0) return r.error(refusal);
       const bool appends = (fi->flags & O_APPEND) != 0 && !is_mapped;
       ops.files.write(
           std::move(r),

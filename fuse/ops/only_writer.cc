@@ -41,7 +41,7 @@ int OnlyWriter::set(const Request& request, bool is_only_writer) {
 }
 
 int OnlyWriter::refusal(const Request& request, bool is_change) {
-  const bool is_closed = keeps_clients_out_ != nullptr && *keeps_clients_out_;
+  const bool is_closed = keeps_clients_out();
   if (!is_closed && (process_ == 0 || !is_change)) return 0;
   const auto [sender, parent] = process_and_parent(request.thread_id());
   if (sender == ::getpid() || parent == ::getpid()) return 0;

@@ -19,6 +19,7 @@ class OnlyWriter {
   /// Makes the sender of `request` the only writer, or ends that. Returns 0, EPERM unless the sender is root
   /// or the node's user, EBUSY if there is another only writer, or ESRCH if /proc does not show the sender.
   int set(const Request& request, bool is_only_writer) EXCLUDES(mutex_);
+  bool keeps_clients_out() const { return keeps_clients_out_ != nullptr && *keeps_clients_out_; }
   /// The errno with which `request`, a change or else an open for reading, must fail; usually 0. Costs
   /// nothing while there is no only writer.
   int refusal(const Request& request, bool is_change) EXCLUDES(mutex_);

@@ -50,13 +50,17 @@ class InPlaceRestore {
 
     if (description_.has_unfinished_undo && !is_undo())
       return make_error(Errc::busy, "the node has not finished an undo yet; see `sluice status`");
-    // After a failover, only the stop shows that an undo is unfinished, and a part must not end it.
+    // After a failover, only the stop shows that a restore is unfinished, and a part must not end it.
     const bool ends_stop = is_undo() || !description_.is_half_restored || !description_.is_accessible ||
                            path_exists(description_.data_dir + kAcceptedPlan);
-    const bool may_patch =
-        is_undo() && !options_.force && !options_.keeps_running && !description_.is_half_restored;
+    const bool may_patch = is_undo() && !options_.force && !description_.is_half_restored;
     TRY_ASSIGN(staging_, Staging::open(description_, wanted_,
                                        may_patch ? Staging::Unit::page : Staging::Unit::database));
+    if (options_.writers == Writers::kept_out_by_node) {  // another command may have had the lock first
+      TRY_ASSIGN(const NodeDescription now, node_.describe());
+      if (!now.has_unfinished_undo || !now.is_accessible)
+        return make_error(Errc::position, "this machine has no unfinished undo");
+    }
     if (const Result<void> prepared = prepare(); prepared.has_error()) return give_up(prepared.error());
     const auto stop = [this] { return stop_with_all_staged(); };
     Result<void> ready = options_.around_stop ? options_.around_stop(stop) : stop();
@@ -188,7 +192,7 @@ class InPlaceRestore {
 
   /// Returns false if the application has changed something whose former content is not staged.
   Result<bool> stop_writers() {
-    if (options_.keeps_running) return staging_->missing(plan_).empty();
+    if (options_.writers != Writers::stopped) return staging_->missing(plan_).empty();
     TRY(staging_->announce_stop());
     TRY(node_.begin_restore());
     if (is_undo()) TRY(node_.set_only_writer(true));

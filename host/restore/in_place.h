@@ -27,12 +27,19 @@ class Downloads {
   virtual bool is_interrupted() const = 0;
 };
 
+/// What happens to the application and other clients while the data changes.
+enum class Writers {
+  stopped,
+  running,
+  kept_out_by_node,  ///< it has an unfinished undo; otherwise nothing is changed
+};
+
 struct InPlaceOptions {
   bool is_dry_run = false;
   /// Reads all data to find damage, waits only briefly for the present state's upload, and goes on without
   /// it.
   bool force = false;
-  bool keeps_running = false;
+  Writers writers = Writers::stopped;
   std::string way_back{};  ///< is printed before the time of the present state
   /// Only says how much differs.
   bool only_counts = false;

@@ -38,11 +38,26 @@ std::string base_name(const std::string& path) {
   return path.substr(path.rfind('/') + 1);
 }
 
+/// What the URL names at the requested time.
+enum class Source { database, file, directory, everything };
+
+/// What a copy still lacks, by the destination: the checksum of a database, or the entry of anything else.
+struct Gaps {
+  Source source = Source::everything;
+  std::string directory{}, name{};  ///< see RestoreRun::directory_; the output exists by now
+  std::map<std::string, Checksum> databases{};
+  storage::ManifestEntries others{};
+
+  bool empty() const { return databases.empty() && others.empty(); }
+};
+
 /// Reads one moment of a backup. It writes a copy itself, and leaves the live data to restore_in_place().
 class RestoreRun final : Downloads {
  public:
-  RestoreRun(const RestoreArguments& arguments, const BackupSource& origin, const InterruptibleStore& source)
-      : a_(arguments), origin_(origin), source_(source), store_(*source) {
+  /// Unless `gaps` is empty, it only fills those in the copy from another store.
+  RestoreRun(const RestoreArguments& arguments, const BackupSource& origin, const InterruptibleStore& source,
+             const Gaps& gaps)
+      : a_(arguments), origin_(origin), source_(source), store_(*source), earlier_gaps_(gaps) {
     options_.parallelism = a_.parallelism;
     if (!a_.timestamp.empty()) time_ms_ = parse_timestamp_ms(a_.timestamp).value_or(0);
   }
@@ -52,12 +67,21 @@ class RestoreRun final : Downloads {
   Result<bool> run(std::int64_t earliest_ms) {
     std::string output = a_.output.empty() ? (a_.all ? "." : base_name(store_.url())) : a_.output;
     while (output.size() > 1 && output.ends_with('/')) output.pop_back();
-    if (!a_.all && is_kept(output)) return true;
+    if (!a_.all && earlier_gaps_.empty() && is_kept(output)) return true;
     TRY_ASSIGN(root_, source_.find_root());
     TRY(choose_moment());
     if (point_ms() < earliest_ms)
       return make_error(Errc::position, store_.url() + " has only an older state");
+    // An undo that is finished with another point would leave a state that nobody has chosen.
+    const bool is_other_point = !a_.timestamp.empty() && point_ms() != 0 && point_ms() != time_ms_;
+    if (a_.writers == Writers::kept_out_by_node && is_other_point)
+      return from_store<bool>(
+          make_error(Errc::corrupt, store_.url() + " lacks the point of " + a_.timestamp));
     scope_ = {root_.inventory, root_.path};
+    if (!earlier_gaps_.empty()) {
+      std::tie(directory_, name_) = std::tie(earlier_gaps_.directory, earlier_gaps_.name);
+      return restore_scope(earlier_gaps_.source);
+    }
     TRY_ASSIGN(own_target_, choose_own_target());
     const auto source = a_.mode == Mode::undo ? Source::everything : from_store(identify_source());
     if (source.has_error() && source.error().code == Errc::not_found && a_.if_replica_exists) {
@@ -79,8 +103,10 @@ class RestoreRun final : Downloads {
     return true;
   }
 
-  /// After run() has failed: true if the store is the cause, and nothing has been changed or written.
+  /// After run() has failed: true if the store is the cause, and nothing has been changed, or only gaps() are
+  /// left.
   bool has_store_failed() const { return has_store_failed_; }
+  const Gaps& gaps() const { return gaps_; }
   /// The time of the restore point that run() has chosen, or 0 if the store has none for it.
   std::int64_t point_ms() const {
     if (a_.timestamp.empty()) return history_.points.empty() ? 0 : history_.points.back().time_ms;
@@ -99,8 +125,6 @@ class RestoreRun final : Downloads {
   }
 
   using Mode = RestoreArguments::Mode;
-  /// What the URL names at the requested time.
-  enum class Source { database, file, directory, everything };
   enum class IfDeleted { restore_last_content, skip };
 
   /// Implements --if-db-not-exists.
@@ -252,6 +276,13 @@ class RestoreRun final : Downloads {
     // downloads.
     files_read_ = read_files();
     if (files_read_.has_error() && files_read_.error().code != Errc::position) return files_read_.error();
+    if (source != Source::file && backup::is_within_undo(tree_)) {
+      if (!moment_->is_latest() || history_.latest() == nullptr)
+        return make_error(Errc::position, "that state has only a part of an undo; choose an earlier one");
+      print_line("the last uploads have only a part of an undo, so this restores the state before it");
+      moment_ = backup::Moment(history_, *history_.latest());
+      return select(source);
+    }
     if (std::ranges::any_of(selection, [](const auto& one) { return one.second && one.second->origin; }))
       TRY(warn_of_incomplete_copy(root_));
     return selection;
@@ -260,11 +291,25 @@ class RestoreRun final : Downloads {
   /// Copies the databases and the files of scope_ as of one moment.
   Result<bool> restore_scope(Source source) {
     TRY_ASSIGN(backup::Selection selection, from_store(select(source)));
+    if (!earlier_gaps_.empty()) TRY(narrow_to_gaps(selection));
     if (name_.empty()) TRY(prepare_output_directory());
     TRY_ASSIGN(const bool has_databases, restore_databases(selection));
     if (has_taken_later_point_) files_read_ = read_files();
     TRY_ASSIGN(const bool has_files, restore_files(selection));
+    std::tie(gaps_.source, gaps_.directory, gaps_.name) = std::tie(source, directory_, name_);
+    has_store_failed_ = has_only_gaps_ && !gaps_.empty();
     return has_files && has_databases && has_restored_anything();
+  }
+
+  /// Each store has its own points, so only equal content keeps the copy one state.
+  Result<void> narrow_to_gaps(backup::Selection& selection) const {
+    std::erase_if(selection, [this](const auto& one) {
+      const auto gap = earlier_gaps_.databases.find(destination_of(one.first));
+      const auto origin = one.second.and_then([](const auto& point) { return point.origin; });
+      return gap == earlier_gaps_.databases.end() || !origin || origin->checksum != gap->second;
+    });
+    if (selection.size() == earlier_gaps_.databases.size()) return {};
+    return make_error(Errc::position, store_.url() + " has another state of the missing databases");
   }
 
   /// Gives a new or empty output directory the owner and mode of the source, because SQLite must create files
@@ -316,7 +361,7 @@ class RestoreRun final : Downloads {
     mountpoint_ = description.mountpoint;
     const Result<void> restored = restore_in_place(
         *node, wanted, *this,
-        {a_.is_dry_run, a_.force, a_.keeps_running,
+        {a_.is_dry_run, a_.force, a_.writers,
          a_.mode == Mode::undo
              ? "to return to the present state, run: " + shell_command("{} ", undo_command(a_))
              : "to undo this, repeat the command with --timestamp ",
@@ -386,6 +431,9 @@ class RestoreRun final : Downloads {
 
     WantedState wanted{a_.mode == Mode::undo ? WantedState::Extent::everything : WantedState::Extent::part,
                        wanted_entries(selection)};
+    wanted.point = moment_->is_restore_point() ? format_utc(moment_->time_ms())
+                   : a_.point.empty()          ? a_.timestamp
+                                               : a_.point;
     if (const auto top = tree_.entries.find(""); top != tree_.entries.end()) {
       if (source == Source::everything) wanted.entries.insert(*top);
       // Otherwise, after undoing an undo, the next start would count as an update of migrated data.
@@ -518,6 +566,11 @@ class RestoreRun final : Downloads {
       const bool is_too_new = !selected && restored.has_error() && restored.error().code == Errc::position;
       if (restored.has_error())
         print_error(fmt::format("{} was not restored: {}", path, restored.error().message));
+      if (restored.has_error() && !is_too_new) {
+        const bool is_gap = backup::is_object_damage(restored.error()) && selected && selected->origin;
+        has_only_gaps_ = has_only_gaps_ && is_gap;
+        if (is_gap) gaps_.databases[name] = selected->origin->checksum;
+      }
       if (restored.has_value() && (!selected || restored->txid > selected->txid))
         has_taken_later_point_ = true;
       if (restored.has_value()) selected = *restored;
@@ -538,10 +591,13 @@ class RestoreRun final : Downloads {
       print_error(fmt::format("the files of that time cannot be restored: {}; {} those of {}",
                               tree_.damage->message, a_.force ? "restoring" : "add --force to get",
                               format_utc(tree_.origin.time_ms)));
+    has_only_gaps_ = has_only_gaps_ && read.has_value() && !tree_.damage;
     if (read.has_error() || (tree_.damage && (!a_.force || tree_.points == 0))) return false;
 
-    backup::Tree wanted{
-        .entries = wanted_entries(databases), .contents = tree_.contents, .embedded = tree_.embedded};
+    // The content is found by its digest, so another store's entries work too.
+    backup::Tree wanted{.entries = earlier_gaps_.empty() ? wanted_entries(databases) : earlier_gaps_.others,
+                        .contents = tree_.contents,
+                        .embedded = tree_.embedded};
     const auto files =
         std::ranges::count_if(wanted.entries, [](const auto& entry) { return entry.second.is_file(); });
     has_found_data_ = has_found_data_ || !wanted.entries.empty();
@@ -551,7 +607,14 @@ class RestoreRun final : Downloads {
     const IfPresent if_present = a_.if_db_not_exists ? IfPresent::keep
                                  : a_.force          ? IfPresent::replace
                                                      : IfPresent::fail;
-    TRY_ASSIGN(const bool restored, restore_tree(*root_.store, wanted, directory_, if_present));
+    TRY_ASSIGN(const FailedPaths failed, restore_tree(*root_.store, wanted, directory_, if_present));
+    const bool restored = failed.empty();
+    for (const auto& [path, entry] : wanted.entries) {
+      if (failed.contains(path) && !backup::is_object_damage(failed.at(path))) has_only_gaps_ = false;
+      // Filling a gap changes the time of its directory.
+      const bool is_set_again = entry.type == storage::EntryType::directory && !(restored && gaps_.empty());
+      if (failed.contains(path) || is_set_again) gaps_.others.emplace(path, entry);
+    }
     const auto top = wanted.entries.find(name_);
     const bool source_is_directory =
         top != wanted.entries.end() && top->second.type == storage::EntryType::directory;
@@ -622,6 +685,9 @@ class RestoreRun final : Downloads {
   const BackupSource& origin_;
   const InterruptibleStore& source_;
   backup::ObjectStore& store_;  ///< at the URL
+  const Gaps& earlier_gaps_;
+  Gaps gaps_;
+  bool has_only_gaps_ = true;  ///< gaps_ has all that has failed, and damage in the store is the cause
   InterruptibleStore::Root root_;
   backup::Scope scope_;  ///< in root_
   std::int64_t time_ms_ = backup::kLatestTree;
@@ -659,6 +725,7 @@ Result<void> resolve_point(RestoreArguments& a, BackupSource& origin) {
     TRY_ASSIGN(const auto copies, backup::list_named_points(*root.store));
     if (time_ms.has_value() && std::ranges::count(copies, a.point, &backup::NamedPoint::name) == 0) {
       a.timestamp = format_utc(*time_ms);
+      a.point.clear();
       return {};
     }
   }
@@ -680,6 +747,7 @@ Result<bool> restore(RestoreArguments arguments, BackupSource origin) {
   std::vector<backup::Location> stores = std::exchange(origin.others, {});
   stores.insert(stores.begin(), origin.root);
   std::int64_t earliest_ms = 0;
+  Gaps gaps;
   for (auto next = stores.begin();;) {
     RestoreArguments a = arguments;
     BackupSource source = origin;
@@ -687,14 +755,17 @@ Result<bool> restore(RestoreArguments arguments, BackupSource origin) {
     if (!a.point.empty()) TRY(resolve_point(a, source));  // each store has its own points
     a.all = a.all || source.path == "";
     TRY_ASSIGN(const auto store, InterruptibleStore::open(source));
-    RestoreRun run(a, source, *store);
+    RestoreRun run(a, source, *store, gaps);
     Result<bool> restored = run.run(earliest_ms);
     // Each store has its own TXIDs, and the undo of an update may have replaced the program.
     const bool is_repeatable = run.point_ms() != 0 && a.txid.empty() && !a.around_stop;
     const bool may_another_store_help = run.has_store_failed() && is_repeatable && next != stores.end();
-    if (restored.has_value() || !may_another_store_help) return restored;
+    if ((restored.has_value() && *restored) || !may_another_store_help) return restored;
+    if (restored.has_value()) gaps = run.gaps();
     earliest_ms = std::max(earliest_ms, run.point_ms() - kSameCutMs);
-    print_error(fmt::format("{}; using {} instead", restored.error().message, next->url()));
+    print_error(restored.has_value()
+                    ? "taking the rest from " + next->url()
+                    : fmt::format("{}; using {} instead", restored.error().message, next->url()));
   }
 }
 

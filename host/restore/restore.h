@@ -20,7 +20,7 @@ struct RestoreArguments : NodeArguments {
   std::size_t parallelism = 8;
   bool force = false;
   bool all = false;
-  bool keeps_running = false;
+  Writers writers = Writers::stopped;
   bool is_dry_run = false;
   bool if_db_not_exists = false;
   bool if_replica_exists = false;

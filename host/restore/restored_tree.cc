@@ -2,11 +2,10 @@
 
 #include <unistd.h>
 
-#include <atomic>
-
 #include "api/in_place/file_changes.h"
 #include "backup/archive/archive.h"
 #include "backup/archive/pack_reader.h"
+#include "base/mutex.h"
 #include "process/exit_code.h"
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest/extended_attributes.h"
@@ -23,7 +22,7 @@ class TreeRestore {
               IfPresent if_present)
       : packs_(store, tree), tree_(tree), fs_(fs), root_(std::move(root)), if_present_(if_present) {}
 
-  Result<bool> run() {
+  Result<FailedPaths> run() {
     std::vector<const storage::ManifestEntries::value_type*> files;
     std::vector<std::pair<std::string, std::string>> hard_links;
     std::map<std::uint64_t, std::string> first_names;
@@ -48,7 +47,8 @@ class TreeRestore {
       if (it->second.type == EntryType::directory && !it->first.empty() && is_directory(it->first))
         set_attributes(it->first, at(it->first), it->second);
     TRY(fs_.sync_everything(root_));
-    return !has_failed_;
+    const MutexLock lock(mutex_);
+    return failed_;
   }
 
  private:
@@ -56,16 +56,19 @@ class TreeRestore {
 
   Result<void> note(const std::string& path, const Result<void>& outcome) {
     if (outcome.has_value() || backup::is_outage(outcome.error())) return outcome;
-    print_error(path + " was not restored: " + outcome.error().message);
-    has_failed_ = true;
+    report(path, " was not restored: ", outcome.error());
     return {};
+  }
+
+  void report(const std::string& path, const char* verdict, const Error& error) const {
+    print_error(path + verdict + error.message);
+    const MutexLock lock(mutex_);
+    failed_.emplace(path, error);
   }
 
   void set_attributes(const std::string& path, const confined::Path& file, const ManifestEntry& entry) const {
     const Result<void> set = restore_attributes(file, entry);
-    if (set.has_value()) return;
-    print_error(path + ": " + set.error().message);
-    has_failed_ = true;
+    if (set.has_error()) report(path, ": ", set.error());
   }
 
   Result<void> make_directory(const std::string& path) const {
@@ -137,14 +140,15 @@ class TreeRestore {
   FileSystem& fs_;
   const std::string root_;
   const IfPresent if_present_;
-  mutable std::atomic<bool> has_failed_{false};
+  mutable Mutex mutex_{"TreeRestore"};
+  mutable FailedPaths failed_ GUARDED_BY(mutex_);
 };
 
 }  // namespace
 
 // The owner comes before the mode, so that a file with the wrong owner stays private.
-Result<bool> restore_tree(backup::ObjectStore& store, const backup::Tree& tree, const std::string& directory,
-                          IfPresent if_present) {
+Result<FailedPaths> restore_tree(backup::ObjectStore& store, const backup::Tree& tree,
+                                 const std::string& directory, IfPresent if_present) {
   TRY_ASSIGN(const std::string root, canonical_path(directory));
   TRY_ASSIGN(const auto fs, file_system_beneath(root));
   return TreeRestore(store, tree, *fs, root, if_present).run();

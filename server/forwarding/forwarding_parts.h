@@ -22,7 +22,8 @@ struct ForwardingParts {
   /// without a proxy.
   std::function<Watermark()> issue_watermark;
   std::function<void(Watermark)> on_forwarded_commit;
-  std::function<bool()> has_broken_disk;  ///< see replication::TokenHolderOptions
+  std::function<bool()> has_broken_disk;                             ///< see replication::TokenHolderOptions
+  std::function<bool()> has_unfinished_undo = [] { return false; };  ///< replicas can change nothing then
 };
 
 }  // namespace sluice::server

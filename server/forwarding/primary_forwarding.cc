@@ -64,9 +64,15 @@ replication::TokenQueueOptions PrimaryForwarding::queue_options(Epoch epoch) {
     local_->delivery.post([this, frame] { local_->holder.received(nullptr, frame, {}); });
   };
   if (local_ != nullptr) local_peer_ = std::make_shared<CallbackPeer>(parts_.hostname, epoch, deliver);
-  replication::TokenQueueOptions options{
-      [this](const std::string& name) { return storage::make_forwarded_writer(writer_parts(), name); },
-      local_peer_};
+  const auto make_writer = [this](const std::string& name) {
+    storage::ForwardedWriterParts parts = writer_parts();
+    parts.check_logged = [this](const std::string& database) -> Result<void> {
+      if (parts_.has_unfinished_undo()) return make_error(Errc::read_only, "an undo is changing the data");
+      return check_logged_(database);
+    };
+    return storage::make_forwarded_writer(parts, name);
+  };
+  replication::TokenQueueOptions options{make_writer, local_peer_};
   options.is_replicating = [this](const std::string& name) {
     const auto database = quorum_ != nullptr ? parts_.store.find(name) : nullptr;
     return database != nullptr &&
@@ -179,7 +185,9 @@ void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
     // Replicas can connect before start(). A demotion ends this wait too.
     while (state_ == State::paused) std::this_thread::sleep_for(std::chrono::milliseconds(1));
     replication::NameReply reply = not_primary;
-    if (takes_changes() && is_content) {
+    if (takes_changes() && parts_.has_unfinished_undo()) {
+      reply.error = EROFS;
+    } else if (takes_changes() && is_content) {
       reply.error = static_cast<int>(files_.run(peer.get(), request, piece, *access_));
       reply.manifest = parts_.store.manifest().version().sequence;
     } else if (takes_changes()) {

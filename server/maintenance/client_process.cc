@@ -15,15 +15,17 @@ namespace {
 
 constexpr auto kHelperDeadline = std::chrono::hours(6);
 
-// Runs `sluice ARGUMENTS... <input`. Returns its standard error, as the error message if it fails.
+// Runs `sluice ARGUMENTS... <input`, where `input` may be empty. Returns its standard error, as the error
+// message if it fails.
 Result<std::string> run_sluice(std::vector<std::string> arguments, const std::string& input,
                                const std::function<bool()>& cancelled) {
   const std::string what = shell_command("sluice {}", arguments.front());
   UniqueFd file;
-  if (const int err = confined::open_regular(confined::absolute(input), O_RDONLY, 0, file))
+  if (const int err =
+          input.empty() ? 0 : confined::open_regular(confined::absolute(input), O_RDONLY, 0, file))
     return errno_error("open " + input, err);
   SpawnOptions options;
-  options.descriptors[STDIN_FILENO] = file.get();
+  if (file) options.descriptors[STDIN_FILENO] = file.get();
   options.argv = std::move(arguments);
   options.subcommand = true;
   options.signals = ChildSignals::unblocked;
@@ -53,6 +55,11 @@ Result<void> restore_in_child(const std::string& source, const std::string& moun
     error.message +=
         "; a readable database is unchanged, but repeat the import over a damaged or encrypted one";
   return error;
+}
+
+Result<void> finish_undo_in_child(const std::string& point, const std::function<bool()>& cancelled) {
+  TRY(run_sluice({"internal-finish-undo", "--", point}, "", cancelled));
+  return {};
 }
 
 Result<std::string> integrity_check_in_child(const std::string& path,

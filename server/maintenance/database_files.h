@@ -55,6 +55,9 @@ Result<void> restore_in_child(const std::string& source, const std::string& moun
                               const std::string& destination, bool owner_only,
                               const std::function<bool()>& cancelled);
 
+/// Runs `sluice internal-finish-undo`, which downloads what this node lacks of `point`, and offers the plan.
+Result<void> finish_undo_in_child(const std::string& point, const std::function<bool()>& cancelled);
+
 /// True if SQLite cannot read the copy without a key.
 bool is_encrypted(const DatabaseCopy& copy);
 

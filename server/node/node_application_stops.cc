@@ -36,7 +36,8 @@ Result<void> NodeImpl::record_stop(const std::string& reasons) {
   const std::shared_ptr<PrimaryRole> primary = roles_->primary();
   if (primary == nullptr && !config_.backup.follow) return {};
   if (primary != nullptr) {
-    const Result<void> recorded = primary->capture().set_application_attribute(reasons);
+    const Result<void> recorded =
+        primary->capture().commit_root_attribute(storage::kApplicationAttribute, reasons);
     if (recorded.has_value() || recorded.error().code != Errc::unsupported) return recorded;
   }
   return write_file_atomically(store_->fs(), stop_marker(), as_bytes(reasons));
@@ -62,7 +63,8 @@ Undo::Hooks NodeImpl::undo_hooks() {
     if (recorded_stop().starts_with("restoring")) TRY(end_stop(StopPurpose::restore));
     return {};
   };
-  return {[this] { return roles_->is_leading() ? roles_->primary() : nullptr; }, end_stop_for_restore};
+  return {[this] { return is_primary(); },
+          [this] { return roles_->is_leading() ? roles_->primary() : nullptr; }, end_stop_for_restore};
 }
 
 Result<bool> NodeImpl::start_application_manually(StopPurpose ended) {
@@ -79,9 +81,10 @@ Result<bool> NodeImpl::end_stop(StopPurpose ended) {
   }
   TRY(unlink_if_exists(store_->fs(), stop_marker()));
   const std::shared_ptr<PrimaryRole> primary = roles_->primary();
-  const Result<void> recorded = primary != nullptr && cluster_stop()
-                                    ? primary->capture().set_application_attribute(std::nullopt)
-                                    : Result<void>();
+  const Result<void> recorded =
+      primary != nullptr && cluster_stop()
+          ? primary->capture().commit_root_attribute(storage::kApplicationAttribute, std::nullopt)
+          : Result<void>();
   const bool stays_stopped = was_stopped_by_systemd_.exchange(false) && ended == StopPurpose::restore;
   if (stays_stopped) skip_next_start(config_.services.front());
   application_->start_manually();

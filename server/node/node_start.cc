@@ -219,6 +219,12 @@ Result<void> NodeImpl::create_parts(Role role) {
     parts_->issue_watermark = [this] { return watermarks_.issue(); };
     parts_->on_forwarded_commit = std::bind_front(&Watermarks::note_forwarded_commit, &watermarks_);
   }
+  parts_->has_unfinished_undo = [this] { return undo_->is_unfinished().load(); };
+  parts_->before_leading = [this] {
+    Result<void> inherited = undo_->inherit();
+    undo_->start();
+    return inherited;
+  };
   roles_ = std::make_unique<NodeRoles>(*parts_);
   undo_ = std::make_unique<Undo>(static_cast<ApiNode&>(*this), *store_, undo_hooks());
   if (config_.lease.elects() || role != Role::primary)
@@ -480,6 +486,7 @@ Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
     role->capture().refuse_commits(plan_.term == Term::none);
   }
   TRY(role->recover());
+  TRY(undo_->inherit());
   // Clients that are already connected may commit and checkpoint immediately.
   TRY(mount(role->observer(), [&role](storage::MountAccess& access) { return role->serve(access); }));
   if (!plan.clients_connected) TRY(role->serve(mount_->access()));

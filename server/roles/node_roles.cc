@@ -356,6 +356,7 @@ Result<void> NodeRoles::step_up(Epoch epoch, storage::Incomplete incomplete, sto
     TRY(begin_epoch(parts_.store, epoch, start));
     TRY(thaw());
     TRY(next->recover());
+    TRY(parts_.before_leading());
     mount_->exchange_observer(next->observer());
     return next->serve(mount_->access());
   }();

@@ -51,17 +51,26 @@ struct NodeParts {
   };
   /// See OwnerGuard::bars_leading(). Set before creating the Elector.
   std::function<bool()> has_lost_backup = [] { return false; };
-  LatencyHistogram* apply_latency = nullptr;  ///< see storage::ReplicaOptions
-  NodeApplication* application = nullptr;     ///< set before creating NodeRoles
+  /// Runs before the clients of a new primary can change its data. Set before creating a role.
+  std::function<Result<void>()> before_leading = [] { return Result<void>(); };
+  std::function<bool()> has_unfinished_undo = [] { return false; };  ///< set before creating a role
+  LatencyHistogram* apply_latency = nullptr;                         ///< see storage::ReplicaOptions
+  NodeApplication* application = nullptr;                            ///< set before creating NodeRoles
   /// See ForwardingParts. Optional; set before creating a role.
   std::function<Watermark()> issue_watermark{};
   std::function<void(Watermark)> on_forwarded_commit{};
   DiskMonitor* disk = nullptr;  ///< set with elections, and if the mount serves locks
 
   ForwardingParts for_forwarding() const {
-    return {config, hostname, descriptors, store, gate, issue_watermark, on_forwarded_commit, [this] {
-              return disk != nullptr && disk->health().state == cluster::DiskHealth::State::broken;
-            }};
+    return {config,
+            hostname,
+            descriptors,
+            store,
+            gate,
+            issue_watermark,
+            on_forwarded_commit,
+            [this] { return disk != nullptr && disk->health().state == cluster::DiskHealth::State::broken; },
+            has_unfinished_undo};
   }
 };
 

@@ -2,9 +2,13 @@
 //
 //   kUnfinishedUndo   the mount may have only a part of the accepted plan
 //   kHarmlessStop     the application is stopped for a restore, but the data is whole
+//
+// The marks stay on this disk. storage::kUndoAttribute goes wherever the data goes.
 #include "server/undo/undo.h"
 
 #include <sys/file.h>
+
+#include <thread>
 
 #include "base/confined.h"
 #include "base/log.h"
@@ -12,7 +16,9 @@
 #include "server/api/contents.h"
 #include "server/api/import.h"
 #include "server/backup/application_record.h"
+#include "server/maintenance/database_files.h"
 #include "server/undo/page_patch.h"
+#include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest/manifest_format.h"
 
@@ -22,6 +28,26 @@ namespace {
 constexpr const char* kHarmlessStop = "/stopped-for-restore";
 constexpr Duration kShortestPause = std::chrono::milliseconds(100);
 constexpr Duration kLongestPause = std::chrono::seconds(10);
+
+Result<void> record_point(PrimaryRole& role, const std::optional<std::string>& point) {
+  Result<void> recorded = role.capture().commit_root_attribute(storage::kUndoAttribute, point);
+  return recorded.has_error() && recorded.error().code == Errc::unsupported ? Result<void>() : recorded;
+}
+
+/// The removal of storage::kUndoAttribute could overtake asynchronous commits on their way to a successor.
+/// A replica that is stuck only delays the application, and loses them like any others.
+void await_a_replica(const PrimaryRole& role, const SwitchTarget& target) {
+  constexpr auto kLongestWait = std::chrono::seconds(20);
+  const MonotonicTime began = monotonic_now();
+  while (role.has_asynchronous_commits() && !target.is_stopping() && monotonic_now() < began + kLongestWait) {
+    std::vector<replication::ReplicaStatus> members = role.replicas();
+    std::erase_if(members,
+                  [&role](const auto& one) { return !one.is_member || one.adopted != role.epoch(); });
+    const auto has_all = [began](const auto& one) { return one.confirmed >= began; };
+    if (members.empty() || std::ranges::any_of(members, has_all)) return;
+    std::this_thread::sleep_for(kShortestPause);
+  }
+}
 
 }  // namespace
 
@@ -118,6 +144,29 @@ UniqueFd Undo::lock_out_commands() const {
   return lock;
 }
 
+std::string Undo::recorded_point() const {
+  return storage::find_attribute(storage::read_attributes(store_.locate("")), storage::kUndoAttribute);
+}
+
+// Clients stay out while the attribute is left, because a successor would erase their commits.
+void Undo::read_marks() {
+  if (is_outdated(kUnfinishedUndo)) remove_staged();
+  for (const char* mark : {kUnfinishedUndo, kHarmlessStop})
+    if (is_outdated(mark)) ignore_error(clear_mark(mark), "the next look tries again");
+  const bool has_attribute_left = is_unfinished_ && hooks_.is_primary() && !recorded_point().empty();
+  is_unfinished_ = has_mark(kUnfinishedUndo) || has_attribute_left;
+}
+
+Result<void> Undo::inherit() {
+  const MutexLock lock(marks_mutex_);
+  read_marks();
+  if (has_mark(kUnfinishedUndo) || recorded_point().empty()) return {};
+  remove_staged();
+  is_unfinished_ = true;
+  ++undos_begun_;
+  return set_mark(kUnfinishedUndo);
+}
+
 // A command on another machine holds no lock, so its end cannot be seen.
 Result<void> Undo::note_stop() {
   const MutexLock working(work_mutex_);
@@ -138,13 +187,13 @@ std::string Undo::problem() const {
   if (error_.empty()) return "the node is finishing an undo, and keeps clients out";
   return fmt::format(
       "the node keeps clients out, because it cannot finish an undo: {}. It keeps trying. To accept the half "
-      "restored data instead, remove {}{}",
+      "restored data instead, remove {}{} while the node runs",
       error_, store_.data_dir(), kUnfinishedUndo);
 }
 
 Result<void> Undo::perform_offered() {
   const MutexLock working(work_mutex_);
-  pause_ = {};
+  pause_ = Duration::zero();
   start();
   return perform(kOfferedPlan);
 }
@@ -161,6 +210,7 @@ Result<void> Undo::perform(const char* plan_file) {
     const bool is_undo = plan.wanted.extent == WantedState::Extent::everything;
     const bool ends_stop = is_undo || has_mark(kHarmlessStop);
     const backup::ApplicationVersion version = backup::decode_version(plan.wanted.version).version;
+    const std::string point = plan.wanted.point;
     const auto begin = [&]() -> Result<void> {
       TRY(store_.fs().rename(data + plan_file, data + kAcceptedPlan));
       TRY(store_.fs().sync_directory(data + kStagingDirectory));
@@ -169,13 +219,18 @@ Result<void> Undo::perform(const char* plan_file) {
         is_unfinished_ = true;
         ++undos_begun_;
       }
-      return clear_mark(kHarmlessStop);
+      TRY(clear_mark(kHarmlessStop));
+      return is_undo ? record_point(*role, point) : Result<void>();
     };
     Target target(*this, *role, begin);
     TRY(switch_to(std::move(plan), mountpoint, data, target));
     if (!version.empty())
       ignore_error(node_.application_record()->set_version({version, false}, [] { return false; }),
                    "the next start records one");
+    if (is_undo) {
+      await_a_replica(*role, target);
+      TRY(record_point(*role, std::nullopt));
+    }
     if (ends_stop) TRY(set_mark(kHarmlessStop));
     TRY(clear_mark(kUnfinishedUndo));
     is_unfinished_ = false;
@@ -205,20 +260,52 @@ void Undo::remove_staged() const {
     ignore_error(store_.fs().unlink(directory + "/" + file.name), "the next restore removes it");
 }
 
+// The child hands its plan over like any command, so it needs both locks.
+Result<void> Undo::finish_inherited() {
+  const std::shared_ptr<PrimaryRole> role = hooks_.leading_role();
+  const std::string point = recorded_point();
+  LOG_INFO("finishing the former primary's undo to {}", point);
+  const auto is_cancelled = [&] {
+    const bool is_accepted_as_it_is =
+        is_unfinished_ && !has_mark(kUnfinishedUndo) && !has_mark(kAcceptedPlan);
+    return is_stopping_ || hooks_.leading_role() != role || is_accepted_as_it_is;
+  };
+  const Result<void> done = point.empty()
+                                ? make_error(Errc::not_found, "its plan is gone; repeat `sluice undo`")
+                                : finish_undo_in_child(point, is_cancelled);
+  const MutexLock lock(mutex_);
+  error_ = done.has_error() ? done.error().message : "";
+  return done;
+}
+
+Result<void> Undo::take_next_step() {
+  {
+    const MutexLock working(work_mutex_);
+    const std::shared_ptr<PrimaryRole> role = hooks_.leading_role();
+    const UniqueFd lock = role != nullptr ? lock_out_commands() : UniqueFd();
+    if (!lock) return {};
+    // A child that is starting may have a copy of the descriptor.
+    const std::shared_ptr<void> unlock(nullptr, [&lock](void*) { ::flock(lock.get(), LOCK_UN); });
+    if (!is_unfinished_) return has_mark(kHarmlessStop) ? finish_abandoned() : Result<void>();
+    if (!has_mark(kUnfinishedUndo)) return record_point(*role, std::nullopt);  // the operator has removed it
+    if (has_mark(kAcceptedPlan)) return finish_abandoned();
+  }
+  return finish_inherited();
+}
+
 void Undo::look() {
-  const MutexLock working(work_mutex_);
-  if (is_outdated(kUnfinishedUndo)) remove_staged();
-  for (const char* mark : {kUnfinishedUndo, kHarmlessStop})
-    if (is_outdated(mark)) ignore_error(clear_mark(mark), "the next look tries again");
-  is_unfinished_ = has_mark(kUnfinishedUndo);
-  if (!is_unfinished_ && !has_mark(kHarmlessStop)) return;
-  const UniqueFd lock = hooks_.leading_role() != nullptr ? lock_out_commands() : UniqueFd();
-  const Result<void> done = lock ? finish_abandoned() : Result<void>();
-  if (lock) ::flock(lock.get(), LOCK_UN);  // a child that is starting may have a copy of the descriptor
-  if (done.has_error() && pause_ < kLongestPause)
+  {
+    const MutexLock working(work_mutex_);
+    const MutexLock lock(marks_mutex_);
+    read_marks();
+    if (!is_unfinished_ && !has_mark(kHarmlessStop)) return;
+  }
+  const Result<void> done = take_next_step();
+  const Duration pause = pause_;
+  if (done.has_error() && pause < kLongestPause)
     LOG_ERROR("cannot finish a restore: {}", done.error().message);
-  pause_ = done.has_error() ? std::clamp(2 * pause_, kShortestPause, kLongestPause) : kShortestPause;
-  scheduler_.schedule("", deadline_in(pause_));
+  pause_ = done.has_error() ? std::clamp(2 * pause, kShortestPause, kLongestPause) : kShortestPause;
+  scheduler_.schedule("", deadline_in(pause_.load()));
 }
 
 }  // namespace sluice::server

@@ -7,11 +7,12 @@
 
 namespace sluice::server {
 
-/// Makes the changes of a restore in place that a command has prepared, and finishes an undo whose command or
-/// whose former process has ended (docs/internals/operations.md). Thread-safe.
+/// Makes the changes of a restore in place that a command has prepared, and finishes an undo whose command,
+/// process or primary has ended (docs/internals/operations.md). Thread-safe.
 class Undo {
  public:
   struct Hooks {
+    std::function<bool()> is_primary;
     std::function<std::shared_ptr<PrimaryRole>()> leading_role;  ///< nullptr unless the node leads
     std::function<Result<void>()> end_stop;  ///< lets an application that was stopped for a restore start
   };
@@ -23,6 +24,9 @@ class Undo {
   /// Interrupts the changes, and waits for the node's own attempt. The next process goes on.
   void stop();
 
+  /// Call before the node serves as the primary. If its data has a part of another node's undo, it keeps
+  /// clients out from now on, and finishes that undo from the backup after the next start().
+  Result<void> inherit() EXCLUDES(marks_mutex_);
   /// Call before the application is stopped for a restore, unless the data may be half restored already. The
   /// stop then ends if the command does before it has changed anything.
   Result<void> note_stop() EXCLUDES(work_mutex_);
@@ -40,7 +44,11 @@ class Undo {
  private:
   class Target;
 
-  void look() EXCLUDES(work_mutex_, mutex_);
+  void look() EXCLUDES(work_mutex_, marks_mutex_, mutex_);
+  void read_marks() REQUIRES(marks_mutex_);
+  Result<void> take_next_step() EXCLUDES(work_mutex_, mutex_);
+  Result<void> finish_inherited() EXCLUDES(work_mutex_, mutex_);
+  std::string recorded_point() const;
   Result<void> finish_abandoned() REQUIRES(work_mutex_);
   Result<void> perform(const char* plan_file) REQUIRES(work_mutex_) EXCLUDES(mutex_);
   void remove_staged() const;
@@ -56,8 +64,9 @@ class Undo {
   std::atomic<bool> is_unfinished_;
   std::atomic<std::uint64_t> undos_begun_{0};
   std::atomic<bool> is_stopping_{false};
-  Mutex work_mutex_{"Undo.work"};  ///< held while the data changes
-  Duration pause_ GUARDED_BY(work_mutex_){};
+  Mutex work_mutex_{"Undo.work"};    ///< held while the data changes
+  Mutex marks_mutex_{"Undo.marks"};  ///< a promotion takes it, which must not wait for the other one
+  std::atomic<Duration> pause_{};
   mutable Mutex mutex_{"Undo"};
   std::string error_ GUARDED_BY(mutex_);  ///< of the last attempt
   Scheduler scheduler_{"undo", 1, [this](const std::string&) { look(); }};

@@ -213,6 +213,10 @@ Result<std::string> integrity_check_in_child(const std::string&, const std::func
 Result<std::string> quick_check_in_child(const std::string&, const std::function<bool()>&) {
   return make_error(Errc::unsupported, "helper processes are not simulated");
 }
+Result<void> finish_undo_in_child(const std::string&, const std::function<bool()>&) {
+  return make_error(Errc::unsupported, "the simulator starts no processes");
+}
+
 Result<void> restore_in_child(const std::string&, const std::string&, const std::string&, bool,
                               const std::function<bool()>&) {
   return make_error(Errc::unsupported, "importing is not simulated");

@@ -30,6 +30,32 @@ class Directory(HistoryCase):
                     path.write_bytes(data)
         self.assertEqual(messages.count(" instead"), 1, messages)
 
+    def test_copy_takes_what_is_damaged_from_the_next_store(self):
+        second = self.root + "/second"
+        node = self.backed_up(extra=[*NO_COMPACTION, "--backup", f"file://{second}"])
+        photo = os.urandom(600_000)
+        os.mkdir(node.path("uploads"))
+        Path(node.path("uploads/photo")).write_bytes(photo)
+        expected = (add_rows(node.path("app.db"), 5000), add_rows(node.path("intact.db")), photo)
+        self.sync(node)
+        messages = ""
+        for store in self.directory, second:  # the command begins with one of them
+            with as_root():
+                packs = [path for path in Path(store).rglob("*") if path.is_file() and photo[:100] in path.read_bytes()]
+                self.assertEqual(len(packs), 1)
+                intact = {path: path.read_bytes() for path in [*packs, *Path(store, "app.db").rglob("*.ltx")]}
+                for path, data in intact.items():
+                    path.write_bytes(data[:len(data) // 2] + bytes(100) + data[len(data) // 2 + 100:])
+            output = self.output()
+            messages += self.sluice("restore", "--url", node.url, "--all", "-o", output)[1]
+            self.sluice("restore", "--url", node.url, "-o", f"{output}.part", "uploads")
+            with as_root():
+                self.assertEqual([path.read_bytes() for path in Path(f"{output}.part").iterdir()], [photo])
+                self.assertEqual((dump(f"{output}/app.db"), dump(f"{output}/intact.db"), Path(output, "uploads/photo").read_bytes()), expected)
+                for path, data in intact.items():
+                    path.write_bytes(data)
+        self.assertEqual([messages.count(text) for text in ("was not restored", "taking the rest")], [2, 1], messages)
+
     def test_time_after_a_kill_has_all_that_the_status_has_counted(self):
         node = self.backed_up(extra=["--backup-interval", "200ms"])
         self.save(node, "one")

@@ -15,7 +15,7 @@ import time
 import types
 
 from backup_case import FAST, BackupCase, add_rows, dump, execute, now, retention
-from cases import BINARY, ROOT, USER, as_root, as_user, wait_until
+from cases import BINARY, ROOT, USER, as_root, as_user, connect, count, settle, wait_until
 from nodes import DIE_WITH_PARENT, detach, free_port, has_exited, small_disk
 from run_on_test import ON_PRIMARY, SingleAppCase, send
 
@@ -270,6 +270,43 @@ class Undo(ApplicationCase):
         self.sync(node)
         self.assertEqual(restored(), before)
 
+    def lose_machine_in_an_undo(self):
+        """With commits that wait for the bucket, which then has a part of the undo. Returns the states before and after the upgrade."""
+        node = self.server("--sync", "backup")
+        before, moment = self.install(node), now()
+        after = self.upgrade(node)
+        with interrupted_undo(self, node, moment):
+            node.kill()
+        node.detach_dead()
+        shutil.rmtree(node.data)
+        return node, before, after
+
+    def test_new_machine_finishes_an_undo_whose_uploads_count(self):
+        node, before, after = self.lose_machine_in_an_undo()
+        copy = self.output()
+        self.assertIn("part of an undo", self.sluice("restore", "--all", "--backup-key-file", f"{self.root}/shop.key", "-o", copy, self.url("shop"))[0])
+        self.assertEqual(self.state(types.SimpleNamespace(mount=copy)), after)
+        clone = self.node("clone", extra=["--restore-from", self.url("shop"), "--backup-key-file", f"{self.root}/shop.key"])
+        self.assertEqual(self.state(clone), after)
+        node.start()
+        self.wait_state(node, "running")
+        self.assertEqual((self.state(node), len(self.lines("starts"))), (before, 2))
+
+    def test_accepted_part_of_an_undo_is_never_undone_later(self):
+        node, _, _ = self.lose_machine_in_an_undo()
+        min(pathlib.Path(self.directory, "shop/dropped.db").rglob("*.ltx")).write_bytes(b"only the undo needs this")
+        node.start()
+        node.await_refusal("cannot finish an undo")
+        self.assertRaisesRegex(OSError, "busy", open, node.path("app.db"))
+        os.unlink(f"{node.data}/unfinished-undo")
+        wait_until(lambda: "unfinished_undo" not in node.status(), 30, node.log_tail)
+        self.sluice("app", "start")
+        content = add_rows(node.path("app.db"))
+        node.stop()
+        node.start()
+        self.wait_state(node, "running")
+        self.assertEqual(dump(node.path("app.db")), content)
+
     def test_stop_by_the_operator_outlasts_an_undo_whose_command_was_killed(self):
         node = self.server()
         before, moment = self.install(node), now()
@@ -494,19 +531,48 @@ class Cluster(SingleAppCase):
         second.promote()
         self.assertEqual(send(first, "GET", "/")["node"], "node1")
 
-    def test_former_primary_forgets_an_undo_that_its_successor_has_finished(self):
-        self.start_cluster(*ON_PRIMARY, "--sync", "quorum", "--backup", f"file://{self.root}/bucket")
+    def test_successor_finishes_an_undo_of_quorum_commits(self):
+        self.check_successor_finishes_an_undo("quorum")
+
+    def test_successor_finishes_an_undo_of_asynchronous_commits(self):
+        self.check_successor_finishes_an_undo("async")
+
+    def test_successor_confirms_no_commit_that_the_undo_would_erase(self):
+        self.start_cluster(*ON_PRIMARY, "--sync", "quorum", "--replica-writes", "forward", "--backup", f"file://{self.root}/bucket")
+        former = self.nodes[0]
+        add_rows(former.path("other.db"))
+        send(former, "POST", "/one")
+        self.sluice("backup", "point", "add", "good", "--url", former.url)
+        send(former, "POST", "/two")
+        settle(*self.nodes)
+        with contextlib.ExitStack() as stack:
+            clients = [stack.enter_context(contextlib.closing(connect(node.path("other.db")))) for node in self.nodes[1:]]
+            for client in clients:
+                client.execute("PRAGMA busy_timeout=100")
+                client.execute("SELECT count(*) FROM t").fetchall()
+            holds = [stack.enter_context(node.hold("before-import")) for node in self.nodes[1:]]
+            with as_root(), interrupted_undo(self, former, "good"):
+                former.kill()
+            holds[self.nodes.index(self.primary()) - 1]()
+            for client in clients:
+                self.assertRaises(sqlite3.OperationalError, client.execute, "DELETE FROM t")
+        self.assertEqual(send(self.nodes[1], "GET", "/")["notes"], ["one"])
+        self.assertEqual(count(self.nodes[1].path("other.db")), 50)
+
+    def check_successor_finishes_an_undo(self, sync):
+        self.start_cluster(*ON_PRIMARY, "--sync", sync, "--backup", f"file://{self.root}/bucket")
         former = self.nodes[0]
         send(former, "POST", "/one")
         self.sluice("backup", "point", "add", "good", "--url", former.url)
         send(former, "POST", "/two")
         with as_root(), interrupted_undo(self, former, "good"):
+            settle(former, *self.nodes[1:])
             former.kill()
         successor = self.primary()
-        wait_until(lambda: "half restored" in self.sluice("status", "--url", successor.url)[0], 30, successor.log_tail)
-        self.sluice("undo", "good", "--url", successor.url)
+        self.assertEqual(send(successor, "GET", "/")["notes"], ["one"])
+        send(successor, "POST", "/three")
         former.start()
         self.assertNotIn("half restored", self.sluice("status", "--url", former.url)[0])
         self.wait_until_whole()
         former.promote()
-        self.assertEqual(send(successor, "GET", "/")["notes"], ["one"])
+        self.assertEqual(send(successor, "GET", "/")["notes"], ["one", "three"])
