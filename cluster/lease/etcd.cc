@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "base/bytes.h"
+#include "base/log.h"
 #include "cluster/lease/etcd_client.h"
 #include "cluster/lease/key_value_text.h"
 #include "net/bucket/signature.h"
@@ -211,6 +212,32 @@ class EtcdLease final : public Lease {
   std::atomic<bool> is_released_{false};
 };
 
+/// Compacts etcd's history, which by default keeps every version of the cluster record until the quota stops
+/// all writes. A compaction concerns every key, so other programs' watches keep an hour. Thread-safe.
+class Compactor {
+ public:
+  /// Call after each write of the record. Returns the revision up to which the history can go, or 0.
+  std::int64_t note_write(std::int64_t revision) EXCLUDES(mutex_) {
+    constexpr std::int64_t kWritesPerCompaction = 8;
+    constexpr auto kKeptForOthers = std::chrono::hours(1);
+    const MutexLock lock(mutex_);
+    ++writes_;
+    const bool is_only_writer = revision - since_ == writes_;
+    const bool is_due =
+        is_only_writer ? writes_ >= kWritesPerCompaction : monotonic_now() >= since_time_ + kKeptForOthers;
+    if (since_ != 0 && !is_due) return 0;
+    writes_ = 0;
+    since_time_ = monotonic_now();
+    return std::exchange(since_, revision);
+  }
+
+ private:
+  Mutex mutex_{"Compactor"};
+  std::int64_t since_ GUARDED_BY(mutex_) = 0;  ///< the revision of the next compaction
+  MonotonicTime since_time_ GUARDED_BY(mutex_){};
+  std::int64_t writes_ GUARDED_BY(mutex_) = 0;  ///< after that revision
+};
+
 class EtcdLeaser final : public Leaser {
  public:
   EtcdLeaser(EtcdLeaseOptions options, EtcdClients clients)
@@ -288,14 +315,25 @@ class EtcdLeaser final : public Leaser {
     json::object transaction = {{"compare", list_of({unchanged(record_key_, revision)})},
                                 {"success", list_of({put(record_key_, record.text)})}};
     TRY_ASSIGN(const Outcome outcome, transact(client(), transaction, deadline));
-    if (outcome.succeeded) return std::to_string(outcome.revision);
-    return make_error(Errc::busy, "another node has changed the cluster record");
+    if (!outcome.succeeded) return make_error(Errc::busy, "another node has changed the cluster record");
+    if (const std::int64_t oldest = compactor_.note_write(outcome.revision); oldest != 0)
+      compact(oldest, deadline);
+    return std::to_string(outcome.revision);
   }
 
   void cancel() override { client().cancel(); }
 
  private:
   EtcdClient& client() const { return *clients_.working; }
+
+  // It also fails if somebody else has compacted further.
+  void compact(std::int64_t revision, MonotonicTime deadline) {
+    const auto done = client().call("kv/compaction", {{"revision", std::to_string(revision)}}, deadline);
+    if (done.has_error() && done.error().code == Errc::invalid_argument && !has_warned_.exchange(true))
+      LOG_WARN(
+          "this user may not compact etcd, which fills up within weeks unless it has "
+          "--auto-compaction-retention");
+  }
 
   Result<std::optional<PrimaryInfo>> holder(const KeyValue& key) const {
     if (key.revision == 0) return std::optional<PrimaryInfo>();
@@ -337,6 +375,8 @@ class EtcdLeaser final : public Leaser {
   const std::string epoch_key_;
   const std::string record_key_;
   const EtcdClients clients_;
+  Compactor compactor_;
+  std::atomic<bool> has_warned_{false};
 };
 
 Result<void> check(const EtcdLeaseOptions& options) {

@@ -74,6 +74,33 @@ class EtcdStore final : public LeaseStore {
   }};
 };
 
+TEST(EtcdHistory, IsCompactedUnlessAnotherProgramMayNeedIt) {
+  EtcdStore store;
+  const auto leaser = store.leaser(seconds(10));
+  const auto call = [&store](const std::string& method, const std::string& body) {
+    net::HttpRequest request;
+    request.method = "POST";
+    request.url = store.door().url() + "/v3/kv/" + method;
+    request.body = body;
+    return (*net::HttpClient::create({}))->send(request, deadline_in(seconds(30))).value().status;
+  };
+  std::string version;
+  const auto write_records = [&](int count) {
+    for (int i = 0; i < count; ++i)
+      version = leaser->write_record({"{}", version}, deadline_in(seconds(30))).value();
+    return version;
+  };
+  const auto is_kept = [&](const std::string& revision) {
+    return call("range", R"({"key":"eA==","revision":")" + revision + "\"}") == 200;
+  };
+  const std::string first = write_records(1);
+  const std::string later = write_records(20);
+  EXPECT_FALSE(is_kept(first));
+  ASSERT_EQ(call("put", R"({"key":"eA==","value":"eA=="})"), 200);
+  write_records(40);
+  EXPECT_TRUE(is_kept(later));
+}
+
 INSTANTIATE_TEST_SUITE_P(Etcd, LeaseConformance,
                          ::testing::Values(LeaseStoreKind{"etcd",
                                                           [] { return std::make_unique<EtcdStore>(); }}));
