@@ -87,10 +87,7 @@ asio::awaitable<Result<bool>> ClientSession::read_head(bool is_first) {
 }
 
 asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
-  ProxyRequest request(request_parser_.head(), source_, context_.options);
-  if (request.kind == ProxyRequest::Kind::read && context_.router.redirects_writes() &&
-      context_.write_routes.sends_to_primary(route_of(request.head.target)))
-    request.kind = ProxyRequest::Kind::write;
+  const ProxyRequest request(request_parser_.head(), source_, context_.options);
   std::optional<ProxyReply> reply;
   RequestBody body(context_.spool);
   if (request.is_looping(context_.proxy_id)) {
@@ -124,8 +121,6 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
     keep_connection(std::move(destination->backend), request);
     if (outcome == Exchange::Outcome::failed) {
       reply = exchange.failure();
-    } else if (outcome == Exchange::Outcome::wants_write) {
-      request.kind = ProxyRequest::Kind::write;
     } else if (outcome != Exchange::Outcome::not_executed) {
       ++(destination->tunnel_epoch ? counts_.forwarded : counts_.local);
       co_return outcome == Exchange::Outcome::reusable ? Next::request : Next::close;

@@ -57,7 +57,6 @@ class ProxyImpl final : public Proxy {
   }
 
   void serve(ProxyNode& node) override {
-    node_ = &node;
     // Each connection needs two descriptors. Clients may use half of the limit, and each kind of tunnel an
     // eighth, which leaves a quarter for the databases and for replication.
     rlimit files{};
@@ -148,10 +147,7 @@ class ProxyImpl final : public Proxy {
              {"failed", counts.failed}},
             counts.waiting,
             counts.waits.counts(),
-            shared_.application.failure(),
-            shared_.write_routes.learned(),
-            shared_.options.redirects_writes && node_ != nullptr &&
-                shared_.write_routes.has_stray_writes(node_.load()->refused_writes())};
+            shared_.application.failure()};
   }
 
   void hand_over() override {
@@ -242,8 +238,7 @@ class ProxyImpl final : public Proxy {
   }
 
   DescriptorStore* const descriptors_;
-  mutable SharedProxyState shared_;
-  std::atomic<ProxyNode*> node_{nullptr};
+  SharedProxyState shared_;
   std::atomic<bool> is_serving_{false};  ///< `all_threads_` is complete
   std::atomic<bool> stopped_{false};
   Mutex admission_mutex_{"Proxy.admission"};

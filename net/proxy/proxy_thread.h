@@ -14,7 +14,6 @@ struct SharedProxyState {
   Spool spool;
   RequestCounts counts{};
   WriteBarrier barrier{};
-  WriteRoutes write_routes{};
   ApplicationState application{};
   std::atomic<std::uint64_t> accepted{0};  ///< numbers the connections
 };
