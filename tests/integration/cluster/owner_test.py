@@ -68,7 +68,8 @@ class Owner(BackupCase):
         self.sync(old)
 
     def test_replaced_cluster_stops_its_writes_until_it_takes_the_backup_back(self):
-        members = self.elected_pair(["--backup", self.url(), *FAST, "--sync", "backup", "--write-wait", "10ms"])
+        # The lease outlasts the freeze, because its supervisor would otherwise kill the frozen primary.
+        members = self.elected_pair(["--backup", self.url(), *FAST, "--sync", "backup", "--write-wait", "10ms"], ttl="20s")
         content = add_rows(members[0].path("app.db"))
         self.sync(members[0])
         with members[1].frozen(), members[0].frozen():
