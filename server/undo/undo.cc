@@ -6,6 +6,7 @@
 // The marks stay on this disk. storage::kUndoAttribute goes wherever the data goes.
 #include "server/undo/undo.h"
 
+#include <fmt/ranges.h>
 #include <sys/file.h>
 
 #include <thread>
@@ -34,19 +35,15 @@ Result<void> record_point(PrimaryRole& role, const std::optional<std::string>& p
   return recorded.has_error() && recorded.error().code == Errc::unsupported ? Result<void>() : recorded;
 }
 
-/// The removal of storage::kUndoAttribute could overtake asynchronous commits on their way to a successor.
-/// A replica that is stuck only delays the application, and loses them like any others.
-void await_a_replica(const PrimaryRole& role, const SwitchTarget& target) {
-  constexpr auto kLongestWait = std::chrono::seconds(20);
-  const MonotonicTime began = monotonic_now();
-  while (role.has_asynchronous_commits() && !target.is_stopping() && monotonic_now() < began + kLongestWait) {
-    std::vector<replication::ReplicaStatus> members = role.replicas();
-    std::erase_if(members,
-                  [&role](const auto& one) { return !one.is_member || one.adopted != role.epoch(); });
-    const auto has_all = [began](const auto& one) { return one.confirmed >= began; };
-    if (members.empty() || std::ranges::any_of(members, has_all)) return;
-    std::this_thread::sleep_for(kShortestPause);
+/// The connected members, unless one of them has all that was committed at `time`.
+std::vector<std::string> members_behind(const PrimaryRole& role, MonotonicTime time) {
+  std::vector<std::string> behind;
+  for (const replication::ReplicaStatus& replica : role.replicas()) {
+    if (!replica.is_member || replica.adopted != role.epoch()) continue;
+    if (replica.confirmed >= time) return {};
+    behind.push_back(replica.hostname);
   }
+  return behind;
 }
 
 }  // namespace
@@ -184,6 +181,9 @@ std::optional<std::uint64_t> Undo::whole_state() const {
 std::string Undo::problem() const {
   const MutexLock lock(mutex_);
   if (!is_unfinished_) return "";
+  if (!awaited_.empty())
+    return fmt::format("the node keeps clients out until {} has the undo's commits, or is stopped",
+                       fmt::join(awaited_, " or "));
   if (error_.empty()) return "the node is finishing an undo, and keeps clients out";
   return fmt::format(
       "the node keeps clients out, because it cannot finish an undo: {}. It keeps trying. To accept the half "
@@ -196,6 +196,20 @@ Result<void> Undo::perform_offered() {
   pause_ = Duration::zero();
   start();
   return perform(kOfferedPlan);
+}
+
+// The removal of storage::kUndoAttribute would overtake asynchronous commits on their way to a successor.
+Result<void> Undo::await_a_replica(const PrimaryRole& role, const SwitchTarget& target) {
+  if (!role.has_asynchronous_commits()) return {};
+  for (const MonotonicTime began = monotonic_now();; std::this_thread::sleep_for(kShortestPause)) {
+    std::vector<std::string> behind = members_behind(role, began);
+    // A node that is stopping drops its replicas, so it must be asked last.
+    const bool is_stopping = target.is_stopping();
+    const MutexLock lock(mutex_);
+    awaited_ = is_stopping ? std::vector<std::string>() : std::move(behind);
+    if (is_stopping) return make_error(Errc::unavailable, "this node is no longer the primary");
+    if (awaited_.empty()) return {};
+  }
 }
 
 // Only an undo is repeated. Clients go on during the restore of a part, so that would erase their commits.
@@ -228,7 +242,7 @@ Result<void> Undo::perform(const char* plan_file) {
       ignore_error(node_.application_record()->set_version({version, false}, [] { return false; }),
                    "the next start records one");
     if (is_undo) {
-      await_a_replica(*role, target);
+      TRY(await_a_replica(*role, target));
       TRY(record_point(*role, std::nullopt));
     }
     if (ends_stop) TRY(set_mark(kHarmlessStop));

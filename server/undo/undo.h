@@ -51,6 +51,7 @@ class Undo {
   std::string recorded_point() const;
   Result<void> finish_abandoned() REQUIRES(work_mutex_);
   Result<void> perform(const char* plan_file) REQUIRES(work_mutex_) EXCLUDES(mutex_);
+  Result<void> await_a_replica(const PrimaryRole& role, const SwitchTarget& target) EXCLUDES(mutex_);
   void remove_staged() const;
   Result<void> set_mark(const char* mark);
   Result<void> clear_mark(const char* mark);
@@ -68,7 +69,8 @@ class Undo {
   Mutex marks_mutex_{"Undo.marks"};  ///< a promotion takes it, which must not wait for the other one
   std::atomic<Duration> pause_{};
   mutable Mutex mutex_{"Undo"};
-  std::string error_ GUARDED_BY(mutex_);  ///< of the last attempt
+  std::string error_ GUARDED_BY(mutex_);                 ///< of the last attempt
+  std::vector<std::string> awaited_ GUARDED_BY(mutex_);  ///< see await_a_replica()
   Scheduler scheduler_{"undo", 1, [this](const std::string&) { look(); }};
 };
 
