@@ -37,9 +37,14 @@ Result<void> Maintainer::load_all() {
   return load_head();
 }
 
-Result<void> Maintainer::load_uploads() {
+Result<void> Maintainer::load_uploads(const std::vector<Object>& appended) {
   if (!head_) return load_all();
-  TRY_ASSIGN(const Catalog uploads, archive_.list_uploads_after(head_->txid));
+  Catalog uploads;
+  for (const Object& object : appended)
+    if (object.max > head_->txid) uploads.add(object);
+  if (uploads.plan(uploads.head(), head_->txid).empty()) {
+    TRY_ASSIGN(uploads, archive_.list_uploads_after(head_->txid));
+  }
   for (const Object& object : uploads.objects()) catalog_.add(object);
   return catalog_.plan(catalog_.head()).empty() ? load_all() : load_head();
 }
@@ -51,12 +56,12 @@ Result<void> Maintainer::load_head() {
   return {};
 }
 
-Result<std::int64_t> Maintainer::run() {
+Result<std::int64_t> Maintainer::run(const std::vector<Object>& appended) {
   // After another node has removed a deleted database, a new one uses the same TXIDs again.
   const std::int64_t now_ms = clock_.wall_ms();
   const bool may_be_replaced = (head_ && head_->is_deletion()) || now_ms < listed_ms_ ||
                                (policy_.retention_ms() != 0 && now_ms - listed_ms_ >= policy_.retention_ms());
-  Result<void> done = may_be_replaced ? load_all() : load_uploads();
+  Result<void> done = may_be_replaced ? load_all() : load_uploads(appended);
   if (done.has_value()) done = do_due_work();
   // The catalog is outdated if another node has compacted or expired objects.
   if (done.has_error() && (done.error().code == Errc::not_found || done.error().code == Errc::exists)) {

@@ -26,7 +26,8 @@ class Maintainer {
   /// Does the work that is due. Returns the wall time at which more is due without a new upload or
   /// other Needs, or kNever.
   /// Errc::corrupt names damage that only a new snapshot from the database can bypass.
-  Result<std::int64_t> run();
+  /// If `appended` continues the uploads that it knows, it does not list the store for further ones.
+  Result<std::int64_t> run(const std::vector<Object>& appended = {});
   /// The number of objects that it keeps in memory.
   std::size_t known_objects() const { return catalog_.objects().size(); }
   /// The objects that a restore of the latest state reads; none if the backup is empty or damaged.
@@ -37,7 +38,7 @@ class Maintainer {
 
  private:
   Result<void> load_all();
-  Result<void> load_uploads();
+  Result<void> load_uploads(const std::vector<Object>& appended);
   Result<void> load_head();
   Result<void> do_due_work();
   Result<void> merge_due_objects();

@@ -1,6 +1,7 @@
 #include "backup/term/database_upkeep.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "backup/term/file_backup.h"
 #include "backup/term/point_maker.h"
@@ -25,6 +26,18 @@ void DatabaseUpkeep::schedule_maintenance(const std::string& name, std::int64_t 
                                   std::min(wall_ms - p_.local.clock().wall_ms() + 1, kLongestWaitMs))));
 }
 
+void DatabaseUpkeep::appended(const std::string& name, Object object) {
+  object.stored_ms = p_.local.clock().wall_ms();
+  Maintained& entry = maintained(name);
+  const MutexLock lock(mutex_);
+  entry.appended.push_back(object);
+}
+
+std::vector<Object> DatabaseUpkeep::take_appended(Maintained& entry) {
+  const MutexLock lock(mutex_);
+  return std::exchange(entry.appended, {});
+}
+
 // Only uploads within one interval of level 1 can be merged soon.
 void DatabaseUpkeep::uploaded(const std::string& name) {
   if (const auto head = p_.uploads.head(name)) p_.heartbeat.note_head(name, *head);
@@ -41,12 +54,13 @@ void DatabaseUpkeep::uploaded(const std::string& name) {
 
 void DatabaseUpkeep::maintain(const std::string& name) {
   constexpr unsigned kQuickRetries = 4;
+  Maintained& entry = maintained(name);
+  const std::vector<Object> appended = take_appended(entry);
   // The backup may be another node's now. The next successful upload schedules the maintenance again.
   if (p_.local.find(name) != nullptr && !p_.uploads.allows_maintenance(name)) return;
   if (p_.access.check_may_write().has_error()) return scheduler_.schedule(name, deadline_in(kChoreRetry));
-  Maintained& entry = maintained(name);
   MutexLock lock(entry.mutex);
-  const Result<std::int64_t> due_ms = entry.maintainer.run();
+  const Result<std::int64_t> due_ms = entry.maintainer.run(appended);
   const bool is_damaged = due_ms.has_error() && due_ms.error().code == Errc::corrupt;
   p_.board.report(StatusBoard::Work::maintenance, name,
                   due_ms.has_value() || is_damaged ? Result<void>() : due_ms.error());

@@ -12,6 +12,8 @@ class DatabaseUpkeep {
 
   /// Call after each upload of `name`.
   void uploaded(const std::string& name) EXCLUDES(mutex_);
+  /// Call for each new object of level 0. It spares the next maintenance a listing.
+  void appended(const std::string& name, Object object) EXCLUDES(mutex_);
   void schedule(const std::string& name, Duration delay) { scheduler_.schedule(name, deadline_in(delay)); }
   /// Calls `use` while no maintenance of `name` runs.
   Result<DatabasePoint> with_maintainer(const std::string& name,
@@ -29,9 +31,11 @@ class DatabaseUpkeep {
     Maintainer maintainer GUARDED_BY(mutex);
     unsigned failures GUARDED_BY(mutex) = 0;
     std::atomic<std::int64_t> uploaded_ms{0};
+    std::vector<Object> appended;  ///< since the last maintenance; DatabaseUpkeep::mutex_ guards it
   };
 
   Maintained& maintained(const std::string& name) EXCLUDES(mutex_);
+  std::vector<Object> take_appended(Maintained& entry) EXCLUDES(mutex_);
   void schedule_maintenance(const std::string& name, std::int64_t wall_ms);
   void maintain(const std::string& name);
 

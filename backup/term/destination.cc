@@ -41,7 +41,8 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
                options.is_fenced_by_lease,
                [notify = options.on_superseded](Superseded how, const std::string& cause) {
                  if (notify) notify(how, cause);
-               }},
+               },
+               [this](const std::string& name, const Object& object) { upkeep_.appended(name, object); }},
       access_(parts_, options.claimant, options.rank, options.check_lease),
       points_(parts_, options.capture, options.whole_state),
       verifier_(parts_, options.file_check),

@@ -489,6 +489,7 @@ DatabasePoint Uploader::deletion_point(const DatabaseState& state) const {
 Result<void> Uploader::write(int level, Txid min, const DatabasePoint& point, const PageSpool& spool) const {
   const auto written =
       archive_.write(level, min, point, [&spool](ltx::Encoder& encoder) { return spool.write_to(encoder); });
+  if (written.has_value() && level == 0) context_.on_appended(database_->name(), *written);
   // The maintainer may have merged the same snapshot.
   const bool is_duplicate = written.has_error() && written.error().code == Errc::exists && min != point.txid;
   return written.has_value() || is_duplicate ? Result<void>() : written.error();

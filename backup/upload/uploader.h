@@ -50,6 +50,9 @@ struct UploadContext {
   /// block.
   OnSuperseded on_superseded = [](Superseded, const std::string&) {};
 
+  /// Receives each object of level 0 that has been stored. Does not block.
+  std::function<void(const std::string& database, const Object&)> on_appended = [](const auto&, auto) {};
+
   bool is_awaited(const std::string& database) const {
     return waiters != nullptr && waiters->awaits(database);
   }

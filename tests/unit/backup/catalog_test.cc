@@ -294,6 +294,22 @@ TEST_F(BackupTest, LoneUploadsCostFewRequestsAndLittleMemory) {
   EXPECT_THAT(findings->lost.at(TestNode::kName).second.message, HasSubstr("lacks objects"));
 }
 
+TEST_F(BackupTest, MaintenanceListsOnlyIfItWasNotToldOfAnUpload) {
+  commit_and_upload(node_);
+  ASSERT_TRUE(node_.maintainer().run().has_value());
+  for (const bool has_gap : {false, true}) {
+    for (int i = 0; i < 3; ++i) commit_and_upload(node_);
+    std::vector<Object> appended = archive_.list().value().level(0);
+    const Txid head = appended.back().max;
+    if (has_gap) appended.erase(appended.end() - 2);
+    clock_.advance(Policy::kMinute);
+    const std::uint64_t listings = store_.listings;
+    ASSERT_TRUE(node_.maintainer().run(appended).has_value());
+    EXPECT_EQ(store_.listings - listings, has_gap ? 1u : 0u);
+    EXPECT_EQ(archive_.list().value().level(1).back().max, head);
+  }
+}
+
 TEST_F(BackupTest, AnotherClusterIsRefusedUntilItTakesOver) {
   commit_and_upload(node_);
   other_.lead(Epoch(7));
