@@ -64,6 +64,7 @@ void finish_access(Config& config, std::vector<ConfigError>& errors) {
                                      : " needs TLS: set --tls-cert, --tls-key and --tls-ca")});
   };
   check_scheme("lease.primary-url", config.primary_url);
+  for (const std::string& url : config.other_primary_urls) check_scheme("lease.primary-url", url);
   check_scheme("lease.advertise-url", config.advertise_url);
   for (const std::string& url : config.lease.members) check_scheme("lease.members", url);
 

@@ -6,6 +6,7 @@
 
 #include <algorithm>
 #include <array>
+#include <boost/algorithm/string.hpp>
 #include <cstring>
 #include <set>
 
@@ -42,6 +43,18 @@ Message set_url(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
+Message set_primary_urls(Config& c, const std::string& v) {
+  std::vector<std::string> urls;
+  boost::split(urls, v, boost::is_any_of(","));
+  for (std::string& url : urls) {
+    if (Message mistake = set_url<&Config::primary_url>(c, boost::trim_copy(url))) return mistake;
+    url = c.primary_url;
+  }
+  c.primary_url = urls.front();
+  c.other_primary_urls.assign(urls.begin() + 1, urls.end());
+  return std::nullopt;
+}
+
 Message set_io(Config& c, const std::string& v) {
   if (v != "native" && v != "plain" && v != "auto") return "'" + v + "' is not native, plain or auto";
   c.io = v == "native" ? IoChoice::native : v == "plain" ? IoChoice::plain : IoChoice::automatic;
@@ -56,8 +69,10 @@ Message set_hot_restart(Config& c, const std::string& v) {
 
 Message set_replica_writes(Config& c, const std::string& v) {
   using enum ReplicaWrites;
-  if (v != "reject" && v != "wait" && v != "forward") return "'" + v + "' is not reject, wait or forward";
-  c.replica_writes = v == "reject" ? reject : v == "wait" ? wait : forward;
+  const std::map<std::string, ReplicaWrites> modes{
+      {"reject", reject}, {"wait", wait}, {"forward", forward}, {"redirect", redirect}};
+  if (!modes.contains(v)) return "'" + v + "' is not reject, wait, forward or redirect";
+  c.replica_writes = modes.at(v);
   return std::nullopt;
 }
 
@@ -350,8 +365,8 @@ const std::vector<ConfigKey>& node_keys() {
        set_text<&Config::hostname>},
       {"lease.advertise-url", "--advertise-url", "URL", "where other nodes reach this one",
        set_url<&Config::advertise_url>},
-      {"lease.primary-url", "--primary-url", "URL", "the primary's URL; makes this node a replica",
-       set_url<&Config::primary_url>},
+      {"lease.primary-url", "--primary-url", "URL,…",
+       "the URL of the primary, or of any members of a cluster; makes this node a replica", set_primary_urls},
       {"lease.candidate", "--candidate", "true|false",
        "whether this node may become the primary (default true); with a static lease, false makes it a "
        "replica of lease.primary-url (or, as in LiteFS, of advertise-url)",
@@ -417,11 +432,11 @@ const std::vector<ConfigKey>& node_keys() {
       {"exit-on-error", "", "true|false",
        "false: after a failed start, wait for a stop signal, so that the machine can be inspected",
        set_bool<&Config::exit_on_error>},
-      {"replica.writes", "--replica-writes", "reject|wait|forward",
-       "writes on a replica fail immediately (reject), get SQLITE_BUSY (wait) or commit through the primary "
-       "(forward; set it on the primary too); a node that can be elected has forward by default, or wait "
-       "with "
-       "--run-on primary; others have reject",
+      {"replica.writes", "--replica-writes", "reject|wait|forward|redirect",
+       "writes on a replica fail immediately (reject), get SQLITE_BUSY (wait), commit through the primary "
+       "(forward; set it on the primary too), or fail and make the proxy repeat their request on the primary "
+       "(redirect); a node that can be elected has forward by default, or wait with --run-on primary; others "
+       "have redirect if they run an application behind the proxy, and otherwise reject",
        set_replica_writes},
       {"replica.write-wait", "--write-wait", "DURATION",
        "with forward, how long a write waits for a handoff, an upgrade or an election before it gets "
@@ -471,6 +486,9 @@ void choose_automatic_settings(Config& config) {
   // locks.
   if (config.lease.elects() && config.is_candidate())
     config.replica_writes = config.run_on == RunOn::all ? ReplicaWrites::forward : ReplicaWrites::wait;
+  else if (config.proxy.enabled() && config.run_on == RunOn::all && !config.is_candidate() &&
+           !config.backup.follow)
+    config.replica_writes = ReplicaWrites::redirect;
   else
     config.replica_writes = ReplicaWrites::reject;
 }
@@ -594,6 +612,10 @@ std::vector<ConfigError> finish_config(Config& config) {
   finish_health_check(config, errors);
   check_run_on(config, errors);
   choose_automatic_settings(config);
+  // A primary's clients write their WALs past the mount, and could go on after a demotion.
+  if (config.replica_writes == ReplicaWrites::redirect && config.lease.elects() && config.is_candidate())
+    errors.push_back({0, "replica.writes", "redirect is not for a node that can be elected; use forward"});
+  config.proxy.options.redirects_writes = config.replica_writes == ReplicaWrites::redirect;
   finish_backup(config, errors);
   if (const auto mistake = find_sync_mistake(config, config.sync)) errors.push_back({0, "sync", *mistake});
   if (config.sync.wait == SyncWait::response) {
@@ -666,8 +688,9 @@ WriteModes Config::write_modes() const {
   const bool forwards = replica_writes == ReplicaWrites::forward;
   // A replica writes WALs behind the kernel's back. Their cache must be off if clients' writes to them reach
   // the node, now or after a role change.
-  const bool direct_wal = lease.elects() || (forwards && is_replica());
-  return {forwards, direct_wal, replica_writes != ReplicaWrites::reject};
+  const bool redirects = replica_writes == ReplicaWrites::redirect;
+  const bool direct_wal = lease.elects() || ((forwards || redirects) && is_replica());
+  return {forwards, direct_wal, replica_writes != ReplicaWrites::reject, redirects};
 }
 
 }  // namespace sluice

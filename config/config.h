@@ -22,7 +22,7 @@
 namespace sluice {
 
 /// finish_config() replaces `automatic`.
-enum class ReplicaWrites { reject, wait, forward, automatic };
+enum class ReplicaWrites { reject, wait, forward, redirect, automatic };
 enum class IoChoice { native, plain, automatic };
 /// The nodes that run the application. finish_config() replaces `automatic`.
 enum class RunOn { all, primary, automatic };
@@ -33,6 +33,8 @@ struct WriteModes {
   bool direct_wal = false;    ///< see fuse::MountOptions
   /// As a replica, the node lets clients open databases for writing, and stops them with SQLite's locks.
   bool holds_write_locks = false;
+  /// It lets them begin to write, and refuses their first write to the WAL. It thereby sees each attempt.
+  bool lends_write_lock = false;
   bool operator==(const WriteModes&) const = default;
 };
 
@@ -74,6 +76,7 @@ struct Config {
   bool promote = false;              ///< take the primary role over before the application starts
   bool exit_on_error = true;         ///< otherwise a failed start waits for a stop signal
   std::string primary_url;
+  std::vector<std::string> other_primary_urls;  ///< the further ones of `lease.primary-url`
   std::optional<bool> candidate;  ///< may become the primary; with a static lease, is the primary
   ReplicaWrites replica_writes = ReplicaWrites::automatic;
   std::int64_t write_wait_ms = 15'000;  ///< see fuse::MountOptions::write_wait

@@ -67,11 +67,11 @@ std::string network_config(const SetupArguments& a, const std::string& host, Nod
   tls-key: {1}/node.key
 )",
                                        a.port != 0 ? a.port : net::kDefaultNodePort, keys);
-  if (kind == NodeKind::edge)
-    return http + "lease:\n" + yaml_line("  hostname", host) +
-           yaml_line("  primary-url", a.member_url(a.hosts.front()));
   std::vector<std::string> members;
   for (const std::string& one : a.hosts) members.push_back(a.member_url(one));
+  if (kind == NodeKind::edge)
+    return http + "lease:\n" + yaml_line("  hostname", host) +
+           yaml_line("  primary-url", boost::join(members, ","));
   return http + fmt::format(R"(  access-file: {}/access
 lease:
   type: {}

@@ -31,6 +31,8 @@ struct ProxyOptions {
   std::vector<std::string> always_forward;  ///< paths that are writes whatever their method
   /// Only the primary runs the application, so every request is routed and drained like a write.
   bool runs_on_primary = false;
+  /// The mount sees each attempt to write, so a request that makes one is repeated on the primary.
+  bool redirects_writes = false;
   bool fly_replay = false;                              ///< ask Fly's proxy to send writes to the primary
   Duration max_lag = std::chrono::seconds(10);          ///< a replica that lags more forwards reads
   Duration primary_timeout = std::chrono::seconds(30);  ///< the wait for a primary or an application
@@ -80,6 +82,8 @@ class ProxyNode {
   virtual Watermark issue_watermark() = 0;
   /// With write forwarding, counts the write transactions that this node's clients have ended.
   virtual std::uint64_t ended_writes() const { return 0; }
+  /// With ProxyOptions::redirects_writes, counts the changes that the mount has refused.
+  virtual std::uint64_t refused_writes() const { return 0; }
   virtual Credentials credentials() const = 0;
 
   // With --sync-wait response (decision 0036). See replication::OutputGate, whose calls these are.
@@ -107,6 +111,9 @@ struct ProxyStatus {
   LatencyCounts waits{};  ///< from a request's arrival until it has a connection or an error
   /// Why the local application did not answer the last request or accepts no connection; otherwise empty.
   std::string application_failure{};
+  std::vector<std::string> write_routes{};  ///< the proxy has learned that they usually write
+  /// In the last minutes, the mount has refused a change that no request had caused.
+  bool has_stray_writes = false;
 };
 
 /// Thread-safe.

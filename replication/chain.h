@@ -29,6 +29,14 @@ inline bool is_unserved(const Unserved& unserved, const std::string& name) {
          std::find(unserved.begin(), unserved.end(), name) != unserved.end();
 }
 
+/// Where a replica can reach a cluster. Without elections, it has no members.
+struct ClusterUrls {
+  std::vector<std::string> members{};
+  std::string primary{};  ///< empty if it is unknown
+  bool operator==(const ClusterUrls&) const = default;
+};
+inline constexpr std::size_t kMaxMemberUrls = 64;
+
 /// The primary and epoch that a stream's content originates from.
 struct StreamOrigin {
   Epoch primary_epoch;

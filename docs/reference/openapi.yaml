@@ -493,7 +493,7 @@ components:
         proxy:
           type: object
           properties: {waiting: *integer, local: *integer, forwarded: *integer, replayed: *integer, rejected: *integer, failed: *integer,
-                       application_failure: *string}
+                       application_failure: *string, write_routes: {type: array, items: *string}}
         application:
           type: object
           required: [state]

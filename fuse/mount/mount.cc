@@ -121,6 +121,7 @@ class MountImpl final : public Mount {
   void drain_transactions(FunctionRef<bool()> is_late) override;
   bool finish_writes(MonotonicTime deadline) override;
   std::uint64_t ended_writes() const override { return operations_.locks.ended_writes(); }
+  std::uint64_t refused_writes() const override { return Request::refused_writes(); }
   std::set<std::string> databases_in_use() const override { return operations_.files.databases_in_use(); }
   void allow_wal_passthrough(bool allow) override { operations_.open_nodes.allow_wal_passthrough(allow); }
   std::set<std::string> passthrough_wals() const override {

@@ -141,6 +141,8 @@ class Mount {
   /// Counts the clients' write transactions that have ended, each before its COMMIT or ROLLBACK returns.
   /// Always 0 without MountOptions::serves_locks. Does not block.
   virtual std::uint64_t ended_writes() const = 0;
+  /// Counts the changes that the mount has refused, as a replica does.
+  virtual std::uint64_t refused_writes() const = 0;
   /// Returns the databases whose main file or side files clients have open.
   virtual std::set<std::string> databases_in_use() const = 0;
   /// With false, no -wal begins to use passthrough. One that uses it continues until its last close.

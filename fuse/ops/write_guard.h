@@ -53,8 +53,9 @@ class ReplicatedNames {
   virtual bool is_replicated_entry(const std::string& path) const = 0;
   /// True once the node holds the database's write locks. Until then clients can open it only for reading.
   virtual bool is_locked(std::string_view name) const = 0;
-  /// True if commits would wait for a quorum after a promotion (SideFileObserver::needs_wal_writes).
-  virtual bool uses_quorum(std::string_view name) const = 0;
+  /// True if clients can get the write lock, or commits would wait for a quorum after a promotion
+  /// (SideFileObserver::needs_wal_writes).
+  virtual bool must_see_wal_writes(std::string_view name) const = 0;
 };
 
 struct WriteGuardOptions {
@@ -110,7 +111,7 @@ class WriteGuard final : public Observer, TreeObserver, FileObserver, SideFileOb
     return options_.has_foreign_change(std::string(database));
   }
   bool hides_unused_side_files(std::string_view database) override { return names_.is_replicated(database); }
-  bool needs_wal_writes(std::string_view database) override { return names_.uses_quorum(database); }
+  bool needs_wal_writes(std::string_view database) override { return names_.must_see_wal_writes(database); }
 
   /// 0, or the errno that refuses the operation.
   int refuse(const Op& op) const;

@@ -54,6 +54,8 @@ struct statx make_statx(const struct stat& st, const std::optional<timespec>& bo
   return out;
 }
 
+std::atomic<std::uint64_t> refusals{0};
+
 }  // namespace
 
 void OpenReply::bypass_cache() {
@@ -97,7 +99,13 @@ bool Request::is_being_killed() const {
   return false;
 }
 
+std::uint64_t Request::refused_writes() {
+  return refusals;
+}
+
 void Request::error(int err) {
+  // The kernel checks permissions itself, so EACCES is the refusal of a journal or a WAL.
+  if (err == EROFS || err == EACCES) ++refusals;
   answered(fuse_reply_err(take(), err));
 }
 

@@ -43,6 +43,10 @@ class Request {
   /// The session sets this for the request that the thread has just read.
   static inline thread_local bool is_next_statx = false;
 
+  /// The number of requests that this process has answered with EROFS or EACCES. It grows before the caller
+  /// sees that.
+  static std::uint64_t refused_writes();
+
   /// `inode_mask`: see Session::create().
   Request(fuse_req* req, std::uint64_t inode_mask)
       : req_(req),

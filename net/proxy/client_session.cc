@@ -87,7 +87,10 @@ asio::awaitable<Result<bool>> ClientSession::read_head(bool is_first) {
 }
 
 asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
-  const ProxyRequest request(request_parser_.head(), source_, context_.options);
+  ProxyRequest request(request_parser_.head(), source_, context_.options);
+  if (request.kind == ProxyRequest::Kind::read && context_.router.redirects_writes() &&
+      context_.write_routes.sends_to_primary(route_of(request.head.target)))
+    request.kind = ProxyRequest::Kind::write;
   std::optional<ProxyReply> reply;
   RequestBody body(context_.spool);
   if (request.is_looping(context_.proxy_id)) {
@@ -121,6 +124,8 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
     keep_connection(std::move(destination->backend), request);
     if (outcome == Exchange::Outcome::failed) {
       reply = exchange.failure();
+    } else if (outcome == Exchange::Outcome::wants_write) {
+      request.kind = ProxyRequest::Kind::write;
     } else if (outcome != Exchange::Outcome::not_executed) {
       ++(destination->tunnel_epoch ? counts_.forwarded : counts_.local);
       co_return outcome == Exchange::Outcome::reusable ? Next::request : Next::close;

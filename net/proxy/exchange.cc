@@ -31,6 +31,30 @@ Exchange::Exchange(const Context& context, HttpConnection& client, const ProxyRe
 
 asio::awaitable<Exchange::Outcome> Exchange::run(bool may_repeat) {
   may_repeat_ = may_repeat;
+  if (!context_.router.redirects_writes() || destination_.tunnel_epoch || context_.node.is_leading())
+    co_return co_await relay();
+  refused_writes_ = context_.node.refused_writes();
+  context_.write_routes.begin_request(*refused_writes_);
+  const Outcome outcome = co_await relay();
+  const bool has_failed_for_write = outcome == Outcome::failed && needs_primary();
+  end_watch();
+  co_return has_failed_for_write ? Outcome::wants_write : outcome;
+}
+
+// Only a request with a safe method may be repeated.
+bool Exchange::needs_primary() const {
+  return refused_writes_ && *refused_writes_ != context_.node.refused_writes() && request_.is_repeatable();
+}
+
+// A write after the head has left comes too late for this request, but the next ones learn from it.
+void Exchange::end_watch() {
+  if (!refused_writes_) return;
+  context_.write_routes.end_request(route_of(request_.head.target), needs_primary(),
+                                    context_.node.refused_writes());
+  refused_writes_.reset();
+}
+
+asio::awaitable<Exchange::Outcome> Exchange::relay() {
   ended_writes_ = context_.node.ended_writes();
   keeps_connection_ = destination_.tunnel_epoch || may_keep_connection();
   const bool is_spooled = body_.file_bytes() != 0;
@@ -196,10 +220,16 @@ asio::awaitable<Exchange::Outcome> Exchange::relay_response() {
   const auto encoding =
       changes.chunked ? MessageParser::Encoding::chunked : MessageParser::Encoding::identity;
   std::string body;
-  if (is_held() && !is_open_ended && head.content_length.value_or(0) <= kShortBodyBytes) {
+  // Some applications save their session just before the last byte.
+  if ((is_held() || refused_writes_) && !is_open_ended &&
+      head.content_length.value_or(0) <= kShortBodyBytes) {
     const bool is_whole = co_await read_short_body(encoding, body);
     if (!is_whole) co_return failure_.status != 0 ? Outcome::failed : fail(502, "the response is incomplete");
   }
+  // A write that has met the replica's own lock gets SQLITE_BUSY, which the mount does not see.
+  const bool may_have_met_lock = refused_writes_ && head.status == 500 && request_.is_repeatable();
+  if (needs_primary() || may_have_met_lock) co_return Outcome::wants_write;
+  if (is_endless_) end_watch();
   if (const Result<void> durable = co_await await_durability(); durable.has_error())
     co_return refuse_response(durable.error());
   changes.position = end_write();
@@ -262,6 +292,7 @@ asio::awaitable<bool> Exchange::read_short_body(MessageParser::Encoding encoding
 }
 
 asio::awaitable<Exchange::Outcome> Exchange::relay_websocket() {
+  end_watch();
   if (const Result<void> durable = co_await await_durability(); durable.has_error())
     co_return refuse_response(durable.error());
   watches_client_ = false;  // the client's last frames must arrive

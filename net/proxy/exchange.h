@@ -2,6 +2,7 @@
 
 #include "net/proxy/request_body.h"
 #include "net/proxy/router.h"
+#include "net/proxy/write_routes.h"
 
 namespace sluice::net {
 
@@ -15,6 +16,7 @@ class Exchange {
     reusable,      ///< the response is sent, and the client may send another request
     close,         ///< the response is sent, or broke off; the client's connection must end
     not_executed,  ///< nothing was sent to the client, and the request may be routed again
+    wants_write,   ///< likewise, but the local application has tried to write, so it needs the primary
     failed,        ///< nothing was sent to the client; see failure()
   };
 
@@ -25,6 +27,7 @@ class Exchange {
     Connector& connector;
     Router& router;
     Spool& spool;
+    WriteRoutes& write_routes;
     const std::string& proxy_id;
   };
 
@@ -46,6 +49,9 @@ class Exchange {
  private:
   enum class Phase { awaiting_response, relaying_response, finished };
 
+  asio::awaitable<Outcome> relay();
+  bool needs_primary() const;
+  void end_watch();
   asio::awaitable<std::optional<Outcome>> read_response_head();
   asio::awaitable<Outcome> relay_response();
   asio::awaitable<bool> read_short_body(MessageParser::Encoding encoding, std::string& body);
@@ -82,6 +88,8 @@ class Exchange {
   bool may_repeat_ = false;
   bool resets_at_close_ = false;
   const std::uint64_t application_stops_ = context_.connector.application().stops;
+  /// ProxyNode::refused_writes() before the request, if that may be redirected.
+  std::optional<std::uint64_t> refused_writes_;
   std::uint64_t ended_writes_ = 0;   ///< ProxyNode::ended_writes() before the request
   std::uint64_t durable_bytes_ = 0;  ///< the application wrote these before a wait that has succeeded
   Phase phase_ = Phase::awaiting_response;

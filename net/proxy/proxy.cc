@@ -57,6 +57,7 @@ class ProxyImpl final : public Proxy {
   }
 
   void serve(ProxyNode& node) override {
+    node_ = &node;
     // Each connection needs two descriptors. Clients may use half of the limit, and each kind of tunnel an
     // eighth, which leaves a quarter for the databases and for replication.
     rlimit files{};
@@ -147,7 +148,10 @@ class ProxyImpl final : public Proxy {
              {"failed", counts.failed}},
             counts.waiting,
             counts.waits.counts(),
-            shared_.application.failure()};
+            shared_.application.failure(),
+            shared_.write_routes.learned(),
+            shared_.options.redirects_writes && node_ != nullptr &&
+                shared_.write_routes.has_stray_writes(node_.load()->refused_writes())};
   }
 
   void hand_over() override {
@@ -238,7 +242,8 @@ class ProxyImpl final : public Proxy {
   }
 
   DescriptorStore* const descriptors_;
-  SharedProxyState shared_;
+  mutable SharedProxyState shared_;
+  std::atomic<ProxyNode*> node_{nullptr};
   std::atomic<bool> is_serving_{false};  ///< `all_threads_` is complete
   std::atomic<bool> stopped_{false};
   Mutex admission_mutex_{"Proxy.admission"};

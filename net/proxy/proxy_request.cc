@@ -14,6 +14,7 @@ namespace {
 constexpr std::string_view kPositionField = "Sluice-Position";
 constexpr std::string_view kPositionCookie = "sluice_position=";
 constexpr std::string_view kForwardedField = "Sluice-Forwarded";  // hops and epoch, as a pair
+constexpr std::string_view kWriteField = "Sluice-Write";          // a safe method that needs the primary
 constexpr std::string_view kLoopField = "CDN-Loop";               // RFC 8586
 constexpr std::string_view kConnectionParameter = "; connection=";
 constexpr unsigned kMaxHops = 8;
@@ -84,8 +85,9 @@ bool is_any_of(std::string_view name, std::initializer_list<std::string_view> na
 bool is_hop_by_hop(const MessageHead& head, std::string_view name) {
   // A Connection field must not be able to change the framing or the destination.
   if (is_any_of(name, {"Content-Length", "Host"})) return false;
-  return is_any_of(name, {"Connection", "Keep-Alive", "Proxy-Connection", "TE", "Trailer",
-                          "Transfer-Encoding", "Upgrade", "Expect", kForwardedField, kNotExecutedField}) ||
+  return is_any_of(name,
+                   {"Connection", "Keep-Alive", "Proxy-Connection", "TE", "Trailer", "Transfer-Encoding",
+                    "Upgrade", "Expect", kForwardedField, kWriteField, kNotExecutedField}) ||
          head.has_connection_option(name);
 }
 
@@ -120,6 +122,9 @@ ProxyRequest::ProxyRequest(const MessageHead& request_head, const RequestSource&
   wants_websocket = head.method == "GET" && head.is_http11 && head.has_connection_option("upgrade") &&
                     equals_ignoring_case(head.find("Upgrade"), "websocket") && !head.chunked &&
                     head.content_length.value_or(0) == 0;
+  // Any of its messages may write, and none can be repeated.
+  if (kind == Kind::read && wants_websocket) kind = Kind::write;
+  if (source.is_tunnel && head.count(kWriteField) != 0) kind = Kind::write;
   if (!source.is_tunnel) {
     client = source.id;
     return;
@@ -156,6 +161,8 @@ void append_request_head(std::string& out, const ProxyRequest& request, std::uin
   }
   if (is_first_hop) append_client_fields(out, request);
   if (tunnel_epoch) append_field(out, kForwardedField, format_pair(request.hops + 1, *tunnel_epoch));
+  if (tunnel_epoch && request.kind == ProxyRequest::Kind::write && is_safe_method(head.method))
+    append_field(out, kWriteField, "1");
   if (head.chunked) append_field(out, "Content-Length", std::to_string(body_bytes));
   if (request.wants_websocket)
     out += "Connection: Upgrade\r\nUpgrade: websocket\r\n";

@@ -14,6 +14,7 @@ struct SharedProxyState {
   Spool spool;
   RequestCounts counts{};
   WriteBarrier barrier{};
+  WriteRoutes write_routes{};
   ApplicationState application{};
   std::atomic<std::uint64_t> accepted{0};  ///< numbers the connections
 };

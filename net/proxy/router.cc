@@ -149,16 +149,26 @@ Router::Choice Router::choose_for_write(const ProxyRequest& request, WriteBarrie
                                                                                : Choice::forward;
 }
 
-// During an election two nodes may each name the other. A request moves on only to a later epoch, so it
-// cannot circle between them.
+// During an election two nodes may each name the other, and each failed campaign has a later epoch. So that
+// a request cannot circle between them, it moves on only to a later epoch whose primary has accepted this
+// node.
 bool Router::can_forward(const ProxyRequest& request) {
   const ProxyNode::Upstream& next = upstream();
-  return !next.url.empty() && (next.epoch == 0 || next.epoch > request.sender_epoch);
+  if (next.url.empty()) return false;
+  return next.epoch == 0 || request.sender_epoch == 0 ||
+         (next.epoch > request.sender_epoch && next.is_connected);
 }
 
 // True if the client has seen a later position, or if a failover may have discarded this node's data.
 bool Router::needs_newer_data(const ProxyRequest& request) const {
   return (request.position && *request.position > node_.watermark()) || !node_.generation();
+}
+
+bool Router::redirects_writes() {
+  constexpr Duration kLongestFailover = std::chrono::seconds(10);
+  if (!options_.redirects_writes) return false;
+  const ProxyNode::Upstream& next = upstream();
+  return next.is_connected || (next.lag && *next.lag < kLongestFailover);
 }
 
 bool Router::lags() {

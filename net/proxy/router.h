@@ -34,6 +34,9 @@ class Router {
   /// application, if it has one.
   asio::awaitable<Route> route(const ProxyRequest& request, Socket& client, MonotonicTime arrived,
                                BackendConnection& kept);
+  /// True if a read that wants to write is worth a wait for the primary. Otherwise the application decides
+  /// what its failed write means.
+  bool redirects_writes();
   Connector& connector() { return connector_; }
   /// Makes the waiting requests look at the node again.
   void wake();

@@ -7,6 +7,7 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "net/dialer.h"
+#include "replication/receiver/upstream_choice.h"
 #include "replication/receiver/upstream_session.h"
 #include "storage/recovery/missing_databases.h"
 #include "storage/tree/manifest/manifest.h"
@@ -31,6 +32,12 @@ SubscriberOptions checked(SubscriberOptions options) {
   return options;
 }
 
+UpstreamChoice choice_for(const SubscriberOptions& options) {
+  std::vector<std::string> configured{options.primary_url};
+  configured.append_range(options.other_urls);
+  return {std::move(configured), options.known_cluster};
+}
+
 class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
  public:
   SubscriberImpl(storage::Replica& replica, Clock& clock, ThreadPool& pool, SubscriberOptions options)
@@ -52,6 +59,10 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   ~SubscriberImpl() override { stop(); }
 
   SubscriberStatus status() const override EXCLUDES(mutex_);
+  std::string url() const override EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    return url_;
+  }
   Upstream upstream() const override EXCLUDES(mutex_);
   std::optional<std::uint64_t> reads_from_primary() const override EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
@@ -82,6 +93,8 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   void store_counter(Epoch epoch, std::uint64_t counter);
   void store_missing_databases() REQUIRES(mutex_);
   void renew_node_id(const Error& error);
+  void follow_cluster(const Heartbeat& heartbeat);
+  void forget_refusal() EXCLUDES(mutex_);
 
   const Feeds& feeds() const override NO_THREAD_SAFETY_ANALYSIS {
     return feeds_;
@@ -109,7 +122,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
     forced,         // this connection has skipped it
   };
 
-  SubscriberOptions options_;  // the loop thread may change node_id between sessions
+  SubscriberOptions options_;  // the loop thread may change node_id and the URLs
   Clock& clock_;
   EventLoop loop_;
   TaskGroup tasks_;
@@ -118,11 +131,14 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
 
   // Loop thread.
   Timer reconnect_timer_;
+  UpstreamChoice choice_ = choice_for(options_);
   std::unique_ptr<net::Dialer> dialer_;
   std::unique_ptr<UpstreamSession> session_;
   MonotonicTime connected_at_;
+  MonotonicTime primary_named_at_;  ///< by a heartbeat
   int attempts_ = 0;
   Trust trust_ = Trust::normal;
+  bool has_same_history_ = false;  // as the node of the current session
   bool is_storing_counter_ = false;
   bool is_storing_missing_ = false;
   std::optional<Unserved> stored_missing_;
@@ -136,6 +152,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   mutable Mutex mutex_{"Subscriber"};
   Feeds feeds_ GUARDED_BY(mutex_);  // changed on the loop thread only
   bool stopped_ GUARDED_BY(mutex_) = false;
+  std::string url_ GUARDED_BY(mutex_) = options_.primary_url;
   SubscriberStatus status_ GUARDED_BY(mutex_);
   Unserved unserved_ GUARDED_BY(mutex_);
   bool ever_synced_ GUARDED_BY(mutex_) = false;
@@ -144,8 +161,11 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
 };
 
 void SubscriberImpl::connect() {
+  options_.primary_url = choice_.url();
+  const bool may_be_other_cluster =
+      options_.check_history && choice_.is_configured();  // the check reports it
   const std::uint64_t cluster =
-      options_.check_history || epochs() == nullptr ? 0 : epochs()->lineage()->cluster;
+      may_be_other_cluster || epochs() == nullptr ? 0 : epochs()->lineage()->cluster;
   const std::string path = cluster != 0 ? "/v1/stream?in-cluster=" + to_hex(cluster) : "/v1/stream";
   dialer_ = std::make_unique<net::Dialer>(loop_, options_.primary_url, path, options_.credentials());
   dialer_->start(std::chrono::milliseconds(options_.connect_timeout_ms),
@@ -153,14 +173,23 @@ void SubscriberImpl::connect() {
                    dialer_ = nullptr;
                    // The override must not apply to a node that appears at this URL later.
                    if (result.has_error() && trust_ == Trust::force_pending) trust_ = Trust::refused;
+                   if (result.has_error() && choice_.has_alternative()) forget_refusal();
                    if (result.has_error()) return failed(result.error());
                    connected(std::move(*result));
                  });
 }
 
+// The refused node is gone, and the next one gets a check of its own.
+void SubscriberImpl::forget_refusal() {
+  trust_ = Trust::normal;
+  MutexLock lock(mutex_);
+  status_.refusal.clear();
+}
+
 void SubscriberImpl::connected(net::Transport transport) {
   CHECK(session_ == nullptr);
   connected_at_ = clock_.now();
+  has_same_history_ = false;
   session_ = std::make_unique<UpstreamSession>(loop_, clock_, context_.memory, *this, options_);
   session_->start(std::move(transport));
 }
@@ -178,8 +207,12 @@ void SubscriberImpl::failed(const Error& error) {
   {
     MutexLock lock(mutex_);
     status_.connected = status_.synced = false;
+    status_.has_failed = true;
     status_.last_error = error.message;
   }
+  // `repair rejoin` must reach the node that was refused.
+  if (trust_ == Trust::normal && choice_.advance())
+    return reconnect_timer_.start(std::chrono::milliseconds(options_.backoff_min_ms), [this] { connect(); });
   const int doublings = std::min(attempts_++, 20);
   const std::int64_t most =
       std::min<std::int64_t>(options_.backoff_max_ms, std::int64_t{options_.backoff_min_ms} << doublings);
@@ -237,8 +270,10 @@ void SubscriberImpl::refuse_upstream(const Error& error) {
 void SubscriberImpl::session_lineage(storage::Lineage lineage,
                                      std::function<void(const Result<void>&)> done) {
   if (std::exchange(trust_, Trust::normal) != Trust::normal) note_connected(welcome_);
+  has_same_history_ = true;
   if (options_.check_history) {
     MutexLock lock(mutex_);
+    url_ = options_.primary_url;
     status_.epoch = lineage.number();
   }
   tasks_.post(context_.pool, [this, upstream = std::move(lineage), then = std::move(done)] {
@@ -338,6 +373,7 @@ Upstream SubscriberImpl::upstream() const {
 void SubscriberImpl::session_synced() {
   LOG_INFO("caught up with the primary");
   MutexLock lock(mutex_);
+  choice_.note_success();
   attempts_ = 0;  // a connection that has caught up did not fail, however soon a hot restart ends it
   status_.synced = true;
   ever_synced_ = true;
@@ -390,8 +426,29 @@ void SubscriberImpl::store_counter(Epoch epoch, std::uint64_t counter) {
   });
 }
 
+// A member that has had no primary for a while may be cut off from the others.
+void SubscriberImpl::follow_cluster(const Heartbeat& heartbeat) {
+  constexpr auto kPatience = std::chrono::seconds(3);
+  if (!options_.check_history || heartbeat.cluster.members.empty()) return;
+  ClusterUrls urls = heartbeat.cluster;
+  if (!urls.primary.empty()) primary_named_at_ = clock_.now();
+  const bool is_cut_off = clock_.now() - std::max(primary_named_at_, connected_at_) > kPatience;
+  // The primary may have another address here than in its cluster.
+  if (heartbeat.path.size() == 1 && !urls.primary.empty()) urls.primary = choice_.url();
+  if (has_same_history_) choice_.learn(std::move(urls));
+  if (has_same_history_ && std::exchange(options_.known_cluster, choice_.known()) != choice_.known())
+    tasks_.post(context_.pool, [this, known = choice_.known()] { options_.on_cluster(known); });
+  if (!choice_.prefers_primary() && !(is_cut_off && choice_.has_alternative())) return;
+  loop_.post([this, left = session_.get(), is_cut_off] {
+    if (session_.get() == left)
+      left->end(make_error(Errc::unavailable,
+                           is_cut_off ? "that node has no primary" : "another node is the primary"));
+  });
+}
+
 void SubscriberImpl::session_heartbeat(const Heartbeat& heartbeat) {
   store_counter(heartbeat.adopted, heartbeat.counter);
+  follow_cluster(heartbeat);
   MutexLock lock(mutex_);
   // Clamp the untrusted value to prevent overflow.
   primary_behind_ =

@@ -24,7 +24,12 @@ namespace sluice::replication {
 
 struct SubscriberOptions {
   std::string primary_url;  ///< http[s]://host:port
-  std::string hostname;     ///< this node, for the primary's status
+  /// Further nodes to try. With `check_history`, the subscriber also learns the members of a cluster.
+  std::vector<std::string> other_urls{};
+  ClusterUrls known_cluster{};  ///< the last argument of `on_cluster` in an earlier run
+  /// Called on the pool.
+  std::function<void(const ClusterUrls&)> on_cluster = [](const ClusterUrls&) {};
+  std::string hostname;  ///< this node, for the primary's status
   NodeId node_id;
   std::string url;  ///< this node's advertised API URL; may be empty
   net::CredentialSource credentials = [] { return net::Credentials{}; };
@@ -53,6 +58,7 @@ struct SubscriberOptions {
 
 struct SubscriberStatus {
   bool connected = false;
+  bool has_failed = false;        ///< an attempt or a connection has ended, at any time
   bool synced = false;            ///< every database has caught up on this connection
   std::string primary_hostname;   ///< empty if not yet known
   std::string upstream_hostname;  ///< the connected node: the primary or a cascading replica
@@ -80,6 +86,8 @@ class Subscriber {
                                             SubscriberOptions options);
   virtual ~Subscriber() = default;
   virtual SubscriberStatus status() const = 0;
+  /// Of the last node that has passed the history check, or else SubscriberOptions::primary_url.
+  virtual std::string url() const = 0;
   /// The upstream state, for a publisher on the same node.
   virtual Upstream upstream() const = 0;
   /// Counts the reads from the network. nullopt unless the node is connected to the primary itself.

@@ -109,13 +109,20 @@ void ReplicaSession::on_written() {
     connection_->resume();
 }
 
+// The frames of one turn of the loop share a wait.
+void ReplicaSession::on_held() {
+  if (!context_.options.gate->is_enabled()) return connection_->release(connection_->end_offset());
+  if (!confirmation_timer_.armed())
+    confirmation_timer_.start(context_.options.confirmation_delay, [this] { request_confirmation(); });
+}
+
 // The gate's wait covers all that this node has, and so all that it has sent. Each heartbeat comes here too,
 // and repeats a failed wait.
 void ReplicaSession::request_confirmation() {
   OutputGate* const gate = context_.options.gate;
   const std::uint64_t offset = connection_->end_offset();
-  if (gate == nullptr || pull_ || std::exchange(requested_offset_, offset) == offset || !gate->is_enabled())
-    return;
+  if (gate == nullptr || pull_ || std::exchange(requested_offset_, offset) == offset) return;
+  if (!gate->is_enabled()) return connection_->release(offset);
   const auto done = [weak = weak_from_this(), &loop = context_.loop, offset](const Result<void>& outcome) {
     loop.post([weak, offset, outcome] {
       if (const auto self = weak.lock()) self->send_confirmation(offset, outcome);
@@ -134,6 +141,7 @@ void ReplicaSession::send_confirmation(std::uint64_t offset, const Result<void>&
     stop_work();
     return owner_.session_ended(*this);
   }
+  if (gets_only_confirmed()) return outcome.has_value() ? connection_->release(offset) : void();
   // The Confirmation frame itself needs no confirmation.
   const bool was_all_requested = requested_offset_ == connection_->end_offset();
   connection_->send(Confirmation{offset, outcome.has_error() ? "upstream: " + outcome.error().message : ""});
@@ -399,6 +407,7 @@ void ReplicaSession::begin_streams() {
   CHECK(rights_.databases.includes(hello_.databases) && (is_member() || !pull_));  // I16
   advance_to(Phase::streaming);
   has_streamed_ = true;
+  if (gets_only_confirmed()) connection_->hold_back();
   if (context_.options.forwarding != nullptr && rights_.may_be_member && !pull_) {  // I16
     peer_ = std::make_shared<ConnectionPeer>(context_.loop, connection_, hello_.hostname, epoch());
     context_.options.forwarding->connected(peer_);
@@ -672,9 +681,12 @@ bool ReplicaSession::send_heartbeat() {
   heartbeat.unserved = unserved();
   heartbeat.adopted = adopted_here();
   heartbeat.counter = counter_.value();
-  heartbeat.confirms = context_.options.gate != nullptr && context_.options.gate->is_enabled();
+  heartbeat.confirms =
+      context_.options.gate != nullptr && !gets_only_confirmed() && context_.options.gate->is_enabled();
   heartbeat.is_starting_application =
       context_.options.is_starting_application && context_.options.is_starting_application();
+  if (hello_.promised == Epoch(0) && context_.options.cluster_urls)
+    heartbeat.cluster = context_.options.cluster_urls();
   if (phase_ == Phase::streaming && !pull_) send_lineage();
   heartbeat.path.push_back(context_.store.node_id());
   connection_->send(heartbeat);

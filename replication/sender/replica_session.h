@@ -77,6 +77,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
 
   void on_frame(Frame& frame) override;
   void on_written() override;
+  void on_held() override;
   void on_broken(const Error& error) override;
   void on_closed(const Error& error) override;
   void handle_hello(const Hello& hello);
@@ -110,6 +111,8 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void heartbeat();
   bool send_heartbeat();
   void send_lineage();
+  /// An edge replica gets content only once that is confirmed. It can then always show what it has (I19).
+  bool gets_only_confirmed() const { return !rights_.may_be_member && context_.options.gate != nullptr; }
   void request_confirmation();
   void send_confirmation(std::uint64_t offset, const Result<void>& outcome);
   /// Logs `text`, sends it in an Error frame and ends the session.

@@ -11,6 +11,7 @@ namespace sluice::replication {
 namespace {
 
 constexpr std::size_t kBufferOverheadBytes = 128;  // most of the memory of a short frame
+constexpr std::uint64_t kNothingHeld = UINT64_MAX;
 
 }  // namespace
 
@@ -38,6 +39,7 @@ struct Connection::Impl {
   MonotonicTime taken = heard;  // when the peer last took something, or the queue began
   std::uint64_t received = 0;
   std::uint64_t sent = 0;
+  std::uint64_t released = kNothingHeld;  // the offset up to which bytes may be written
 };
 
 Connection::Connection(std::unique_ptr<Impl> impl) : impl_(std::move(impl)) {}
@@ -116,15 +118,30 @@ void Connection::send(Buffer buffer) {
   if (impl_->queue.empty()) impl_->taken = monotonic_now();
   impl_->queued += buffer->size();
   impl_->queue.push_back(std::move(buffer));
-  if (impl_->writing == 0) write();
+  if (impl_->released != kNothingHeld) return impl_->handler->on_held();
+  write();
+}
+
+void Connection::hold_back() {
+  impl_->released = end_offset();
+}
+
+void Connection::release(std::uint64_t offset) {
+  if (impl_->handler == nullptr) return;
+  impl_->released = std::max(impl_->released, offset);
+  write();
 }
 
 void Connection::write() {
   Impl& c = *impl_;
-  CHECK(c.writing == 0 && !c.queue.empty());
+  if (c.writing != 0) return;
   std::array<ByteView, net::Stream::kMaxWriteBuffers> buffers;
-  c.writing = std::min(c.queue.size(), net::Stream::kMaxWriteBuffers);
-  for (std::size_t i = 0; i < c.writing; ++i) buffers[i] = *c.queue[i];
+  for (std::uint64_t end = c.sent; c.writing < std::min(c.queue.size(), buffers.size()); ++c.writing) {
+    end += c.queue[c.writing]->size();
+    if (end > c.released) break;
+    buffers[c.writing] = *c.queue[c.writing];
+  }
+  if (c.writing == 0) return;
   const auto done = [self = shared_from_this()](Result<std::size_t> bytes) {
     Impl& impl = *self->impl_;
     if (!bytes) return self->fail(bytes.error());
@@ -133,7 +150,7 @@ void Connection::write() {
     CHECK(*bytes <= impl.queued);
     impl.queued -= *bytes;
     impl.sent += *bytes;
-    if (!impl.queue.empty()) self->write();
+    self->write();
     if (impl.handler != nullptr) impl.handler->on_written();
     self->finish_if_flushed();
   };
@@ -154,6 +171,9 @@ void Connection::close() {
 }
 
 void Connection::close_after(const Message& last, Duration limit, std::function<void()> closed) {
+  for (; end_offset() > impl_->released; impl_->queue.pop_back())
+    impl_->queued -= impl_->queue.back()->size();
+  impl_->released = kNothingHeld;
   send(last);
   if (impl_->handler == nullptr) return closed ? closed() : void();
   impl_->closed = std::move(closed);

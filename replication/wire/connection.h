@@ -28,6 +28,8 @@ class Connection : public std::enable_shared_from_this<Connection> {
     virtual void on_read() {}
     /// Something was written: queued_bytes() went down.
     virtual void on_written() = 0;
+    /// After hold_back(): send() has taken something that needs a release().
+    virtual void on_held() {}
     /// The peer sent an invalid frame, and reading has stopped. Must call close() or close_after().
     virtual void on_broken(const Error& error) = 0;
     /// The peer closed, or the network failed. The last call. Not called after close().
@@ -49,6 +51,10 @@ class Connection : public std::enable_shared_from_this<Connection> {
   /// Queues; written in order. Dropped after close().
   void send(Buffer buffer);
   void send(const Message& message) { send(make_buffer(message)); }
+  /// Whatever is sent from now on stays in the queue until release(). close_after() drops it.
+  void hold_back();
+  /// `offset` is an earlier result of end_offset().
+  void release(std::uint64_t offset);
   /// The memory of the queue. The handler must limit it.
   std::size_t queued_bytes() const;
   /// Closes at once. No more calls to the handler.

@@ -4,6 +4,7 @@
 #include <isa-l/crc.h>
 
 #include <algorithm>
+#include <ranges>
 #include <utility>
 
 #include "base/check.h"
@@ -311,6 +312,9 @@ void put(const Heartbeat& m, stream::Frame& f) {
   f.mutable_heartbeat()->set_counter(m.counter);
   f.mutable_heartbeat()->set_confirms(m.confirms);
   f.mutable_heartbeat()->set_is_starting_application(m.is_starting_application);
+  for (const std::string& url : m.cluster.members | std::views::take(kMaxMemberUrls))
+    f.mutable_heartbeat()->add_member_urls(url);
+  f.mutable_heartbeat()->set_primary_url(m.cluster.primary);
 }
 void put(const Confirmation& m, stream::Frame& f) {
   f.mutable_confirmation()->set_offset(m.offset);
@@ -651,9 +655,13 @@ Result<Message> decode_general(const stream::Frame& f) {
       TRY(check_text(m.primary_hostname(), "a host name"));
       TRY_ASSIGN(NodePath path, path_from_wire(m.path()));
       TRY_ASSIGN(Unserved unserved, unserved_from_wire(m.unserved()));
+      if (static_cast<std::size_t>(m.member_urls_size()) > kMaxMemberUrls) return bad("too many members");
+      ClusterUrls cluster{{m.member_urls().begin(), m.member_urls().end()}, m.primary_url()};
+      for (const std::string& url : cluster.members) TRY(check_text(url, "a URL"));
+      TRY(check_text(cluster.primary, "a URL"));
       return Message(Heartbeat{m.wall_ms(), m.behind_ms(), m.primary_hostname(), std::move(path),
                                std::move(unserved), Epoch(m.adopted()), Epoch(m.promised()), m.counter(),
-                               m.confirms(), m.is_starting_application()});
+                               m.confirms(), m.is_starting_application(), std::move(cluster)});
     }
     case stream::Frame::kConfirmation:
       TRY(check_text(f.confirmation().error(), "a reason"));

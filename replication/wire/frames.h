@@ -209,6 +209,7 @@ struct Heartbeat {
   std::uint64_t counter = 0;             ///< see storage::EpochNumbers
   bool confirms = false;                 ///< from upstream only
   bool is_starting_application = false;  ///< from a primary only
+  ClusterUrls cluster{};                 ///< from upstream only
 };
 struct Confirmation {
   std::uint64_t offset = 0;

@@ -3,6 +3,7 @@
 #include <sys/eventfd.h>
 
 #include <limits>
+#include <ranges>
 
 #include "backup/store/name_limits.h"
 #include "base/mounts.h"
@@ -194,7 +195,13 @@ Result<void> NodeImpl::create_parts(Role role) {
   parts_->has_lost_backup = [this] { return owner_guard_->bars_leading(); };
   parts_->lease_state = lease_state_.get();
   parts_->apply_latency = &apply_latency_;
-  if (config_.lease.elects()) parts_->membership = this;
+  if (config_.lease.elects()) {
+    parts_->membership = this;
+    parts_->member_urls = [this] {
+      return elector_->status().members | std::views::transform(&cluster::Member::url) |
+             std::ranges::to<std::vector>();
+    };
+  }
   parts_->has_foreign_change = std::bind_front(&NodeImpl::has_damaged_copy, this);
   parts_->on_applied = [this](const std::string& database) { notifier_.changed(database); };
   application_ = std::make_unique<NodeApplication>(config_, std::move(runner_socket_), proxy(),
@@ -514,7 +521,10 @@ Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan,
 
 bool NodeImpl::prepare_for_application() {
   const NodeStatus now = summary();
-  if (!now.ready()) return false;
+  // Old data is better than none, but a candidate's application may migrate it.
+  const bool serves_what_it_has = !config_.is_candidate() && now.epochs.adopted != Epoch(0) &&
+                                  now.subscriber && now.subscriber->has_failed;
+  if (!now.ready() && !serves_what_it_has) return false;
   const bool may_promote = config_.promote && elector_ && config_.is_candidate();
   // A hot restart is no new start of the node, and must not move the primary.
   const bool wants_promotion =

@@ -42,6 +42,7 @@ class NodeProxy final : private net::ProxyNode {
   Watermark watermark() const override { return watermarks_.latest(); }
   Watermark issue_watermark() override { return watermarks_.issue(); }
   std::uint64_t ended_writes() const override { return roles_->mount().ended_writes(); }
+  std::uint64_t refused_writes() const override { return roles_->mount().refused_writes(); }
   net::Credentials credentials() const override { return secrets_.credentials(); }
   bool holds_responses() const override { return gate_->is_enabled(); }
   bool is_confirmation_failing() override;

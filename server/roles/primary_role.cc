@@ -48,6 +48,9 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   }
   if (backup_quorum() == nullptr) publisher_options.quorum = quorum_.get();
   publisher_options.gate = &parts_.gate;
+  publisher_options.cluster_urls = [this] {
+    return replication::ClusterUrls{parts_.member_urls(), parts_.config.advertise_url};
+  };
   if (parts_.config.run_on == RunOn::primary) publisher_options.confirmation_delay = kStandbyInterval;
   publisher_options.is_starting_application = [application = parts_.application] {
     return application->is_in_first_start();

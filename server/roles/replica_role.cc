@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "server/backup/node_backup.h"
 #include "server/process/index_process.h"
+#include "server/roles/cluster_urls.h"
 #include "storage/tree/manifest_applier.h"
 
 namespace sluice::server {
@@ -38,8 +39,9 @@ bool ReplicaRole::is_locked(std::string_view name) const {
   return parts_.config.write_modes().serves_locks || locked_.contains(name);
 }
 
-bool ReplicaRole::uses_quorum(std::string_view name) const {
-  return parts_.config.lease.elects() && parts_.sync.policy().holds_commits(name);
+bool ReplicaRole::must_see_wal_writes(std::string_view name) const {
+  return parts_.config.write_modes().lends_write_lock ||
+         (parts_.config.lease.elects() && parts_.sync.policy().holds_commits(name));
 }
 
 void ReplicaRole::serve_connected(storage::MountAccess* inherited_locks) {
@@ -53,6 +55,7 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   storage::ReplicaOptions options;
   options.resume = resume;
   options.hold_write_locks = parts_.config.write_modes().holds_write_locks;
+  options.lend_write_lock = parts_.config.write_modes().lends_write_lock;
   options.locked = &locked_;
   options.start_wal_index_process = [descriptors = parts_.descriptors] {
     return start_index_process(descriptors);
@@ -71,6 +74,9 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   publisher_options.hostname = parts_.hostname;
   publisher_options.relay = this;
   publisher_options.gate = &parts_.gate;
+  publisher_options.cluster_urls = [this] {
+    return replication::ClusterUrls{parts_.member_urls(), connected() ? primary_url() : ""};
+  };
   publisher_ = replication::Publisher::create(parts_.store, system_clock(), parts_.pool, publisher_options);
   parts_.store_observer.set_publisher(publisher_);
   return {};
@@ -128,6 +134,15 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
   options.store = &parts_.store;
   options.check_history = !parts_.config.lease.elects();  // an election compares the members itself
   options.url = parts_.config.advertise_url;
+  if (options.check_history) {
+    options.other_urls = parts_.config.other_primary_urls;
+    options.known_cluster = load_cluster_urls(parts_.store, primary->url);
+    options.on_cluster = [&store = parts_.store,
+                          configured = primary->url](const replication::ClusterUrls& urls) {
+      ignore_error(save_cluster_urls(store, configured, urls),
+                   "the next start then has only the configured URLs");
+    };
+  }
   std::shared_ptr<replication::Subscriber> next =
       replication::Subscriber::create(*replica_, system_clock(), parts_.pool, options);
   MutexLock lock(mutex_);
@@ -154,7 +169,9 @@ std::shared_ptr<backup::Follower> ReplicaRole::follower() const {
 
 std::optional<cluster::PrimaryInfo> ReplicaRole::followed() const {
   MutexLock lock(mutex_);
-  return primary_;
+  std::optional<cluster::PrimaryInfo> primary = primary_;
+  if (primary && subscriber_ != nullptr) primary->url = subscriber_->url();
+  return primary;
 }
 
 bool ReplicaRole::connected() const {
@@ -207,8 +224,7 @@ void ReplicaRole::add_summary(NodeStatus& status) const {
 }
 
 std::string ReplicaRole::primary_url() const {
-  MutexLock lock(mutex_);
-  return primary_ ? primary_->url : std::string();
+  return followed().value_or(cluster::PrimaryInfo()).url;
 }
 
 void ReplicaRole::add_databases(NodeStatus& status) const {

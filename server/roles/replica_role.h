@@ -32,7 +32,7 @@ class ReplicaRole final : public ServingRole,
   /// Disconnects from the primary and releases the databases for a promotion; see
   /// storage::Replica::hand_over().
   Result<void> hand_over(storage::RoleChangeLocks& held, storage::Incomplete incomplete);
-  /// The argument of the last follow().
+  /// The argument of the last follow(), with the URL that the replica has used last.
   std::optional<cluster::PrimaryInfo> followed() const EXCLUDES(mutex_);
   bool connected() const;
   /// True if the last attempt to connect to the primary has failed.
@@ -84,7 +84,7 @@ class ReplicaRole final : public ServingRole,
   bool has_replicated_below(std::string_view directory) const override;
   bool is_replicated_entry(const std::string& path) const override;
   bool is_locked(std::string_view name) const override;
-  bool uses_quorum(std::string_view name) const override;
+  bool must_see_wal_writes(std::string_view name) const override;
   void on_applied(const std::string& name) override;
   void on_progress(const std::string& name) override;
   bool awaits_commit(const std::string& name, const Pos& pos) override;

@@ -49,6 +49,8 @@ struct NodeParts {
   std::function<bool(const std::string& database)> has_foreign_change = [](const std::string&) {
     return false;
   };
+  /// Empty without elections. Does not block. Set before creating a role.
+  std::function<std::vector<std::string>()> member_urls = [] { return std::vector<std::string>(); };
   /// See OwnerGuard::bars_leading(). Set before creating the Elector.
   std::function<bool()> has_lost_backup = [] { return false; };
   /// Runs before the clients of a new primary can change its data. Set before creating a role.

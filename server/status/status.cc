@@ -298,6 +298,9 @@ std::string status_json(const NodeStatus& s) {
     for (const auto& [outcome, count] : s.proxy->requests) proxy[outcome] = count;
     if (const std::string& cause = s.proxy->application_failure; !cause.empty())
       proxy["application_failure"] = clean_utf8(cause);
+    json::array routes;
+    for (const std::string& route : s.proxy->write_routes) routes.emplace_back(clean_utf8(route));
+    if (!routes.empty()) proxy["write_routes"] = std::move(routes);
     out["proxy"] = std::move(proxy);
   }
   if (s.application) {

@@ -70,6 +70,8 @@ std::string access_lines(const json::object& status) {
     const json::object& p = proxy->as_object();
     lines += fmt::format("proxy     {} local, {} forwarded, {} failed, {} waiting\n", text(p, "local"),
                          text(p, "forwarded"), text(p, "failed"), text(p, "waiting"));
+    if (const json::value* const routes = p.if_contains("write_routes"))
+      lines += "writes    " + json::serialize(*routes) + " go straight to the primary\n";
   }
   return lines;
 }

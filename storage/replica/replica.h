@@ -48,6 +48,7 @@ struct ReplicaOptions {
   /// Set after a hot restart: clients of the previous process are still reading.
   bool resume = false;
   bool hold_write_locks = false;      ///< replica-writes: wait — clients may open read-write and get BUSY
+  bool lend_write_lock = false;       ///< with hold_write_locks; see WalWriterOptions
   LockedDatabases* locked = nullptr;  ///< receives the names of the locked databases; outlives the replica
   /// Starts a process that runs serve_wal_index_process() and has no /dev/fuse open. Needed where -shm is not
   /// passthrough.

@@ -54,7 +54,7 @@ Result<void> ReplicaFiles::attach_writer(std::unique_ptr<LiveFiles> files) {
   TRY_ASSIGN(opened->index, LiveIndex::create(*opened->files, context_.wal_index_process));
   TRY_ASSIGN(opened->writer,
              WalWriter::attach(*opened->files, *opened->index, database_.page_size(), database_.page_count(),
-                               database_.pos(), {context_.options.hold_write_locks, kReplicaLockWaitMs}));
+                               database_.pos(), context_.writer_options(context_.options.hold_write_locks)));
   if (opened->writer->adopted_frames() && !health_.failed())
     health_.fail("its WAL has frames that another process wrote");
   persist_locks(*opened->files, *opened->writer);
@@ -129,11 +129,11 @@ void ReplicaFiles::persist_locks(LiveFiles& files, const WalWriter& wal_writer) 
 }
 
 Result<void> ReplicaFiles::hold_write_locks(int wait_ms) {
-  if (writer().holds_write_locks()) return {};
+  if (writer().holds_write_locks() && !writer().lends_write_lock()) return {};
   MutexLock checkpoint_lock(checkpoint_mutex_);
   auto holder = WalWriter::resume(live(), index(), {true, wait_ms});
   if (holder.has_error()) {
-    live().unlock(sqlite::ShmLock::write, 2);
+    live().unlock(sqlite::ShmLock::write, writer().holds_write_locks() ? 1 : 2);
     return std::move(holder).error();
   }
   (*holder)->note_position(database_.pos(), database_.page_count());

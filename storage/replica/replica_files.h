@@ -31,6 +31,9 @@ struct ReplicaContext {
   std::function<void(const std::string& name)> blocked = [](const std::string&) {};
 
   Placement placement() const { return {store, &access}; }
+  WalWriterOptions writer_options(bool holds_locks) const {
+    return {holds_locks, kReplicaLockWaitMs, options.lend_write_lock};
+  }
   /// False if clients can open databases for writing: only the replica's locks stop their commits.
   bool allows_idle() const { return !options.hold_write_locks; }
 };

@@ -145,7 +145,7 @@ Result<void> ReplicaOpener::adopt(LockedFiles held) {
   sqlite::WalIndexHeader found;
   TRY(live->index->read_header(found));
   // Keep the write locks until the database becomes idle: connected clients could commit unnoticed.
-  const WalWriterOptions options{true, kReplicaLockWaitMs};
+  const WalWriterOptions options = context_.writer_options(true);
   const Pos pos = database_.pos();
   if (found.mx_frame != 0) {
     TRY_ASSIGN(live->writer, WalWriter::resume(*live->files, *live->index, options));
@@ -207,7 +207,7 @@ Result<bool> ReplicaOpener::resume_live(std::unique_ptr<LiveFiles> files, bool t
   TRY_ASSIGN(live->index, LiveIndex::create(*live->files, context_.wal_index_process));
   // Clients of a primary that became a replica may write: their database stays locked.
   const bool hold = context_.options.hold_write_locks || live->files->inherited_write_locks();
-  const WalWriterOptions options{hold, kReplicaLockWaitMs};
+  const WalWriterOptions options = context_.writer_options(hold);
   auto writer = WalWriter::resume(*live->files, *live->index, options);
   if (writer.has_error() && (trusted || writer.error().code != Errc::corrupt)) return writer.error();
   if (writer.has_error() && !health_.failed()) {

@@ -379,7 +379,20 @@ bool LiveFiles::try_lock(ShmLock first, unsigned count) {
   return !ofd_lock(shm_locks().get(), F_WRLCK, static_cast<std::uint64_t>(first), count).has_error();
 }
 
+void LiveFiles::lend_write_lock() {
+  constexpr int kMarkWaitMs = 100;  // a reader locks a mark exclusively only while it sets it
+  if (!keeps_last_mark_ &&
+      ofd_lock_wait(shm_locks().get(), F_RDLCK, kLastReadLock, 1, kMarkWaitMs).has_error())
+    return;
+  keeps_last_mark_ = true;
+  unlock(ShmLock::write, 1);
+}
+
 void LiveFiles::unlock(ShmLock first, unsigned count) {
+  if (keeps_last_mark_ && static_cast<std::uint64_t>(first) + count == kLastReadLock + 1) {
+    ignore_error(ofd_lock(shm_locks().get(), F_RDLCK, kLastReadLock, 1), "weakening a lock cannot conflict");
+    if (--count == 0) return;
+  }
   ignore_error(ofd_lock(shm_locks().get(), F_UNLCK, static_cast<std::uint64_t>(first), count),
                "releasing a lock cannot conflict");
 }

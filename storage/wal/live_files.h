@@ -2,6 +2,7 @@
 // the mount, contents through the backing tree, and locks to where the clients' locks are.
 #pragma once
 
+#include <atomic>
 #include <cstdint>
 #include <memory>
 #include <string>
@@ -108,6 +109,10 @@ class LiveFiles {
   /// Keeps clients from restarting the WAL, which would overwrite the frames that the node reads.
   Result<void> forbid_wal_restart(int wait_ms);
   void allow_wal_restart();
+  /// Releases WRITE, and from now on keeps a shared lock on the last read mark. A client that takes WRITE can
+  /// then not restart the WAL, which is its only change to the wal-index before it writes a frame. Unlike
+  /// forbid_wal_restart(), this hinders no backfill or restart by the node.
+  void lend_write_lock();
   /// The comma-separated pids of the processes that hold read marks.
   std::string readers() const;
 
@@ -158,6 +163,7 @@ class LiveFiles {
   UniqueFd shm_;
   UniqueFd restart_lock_;  ///< see forbid_wal_restart()
   Lookup lookup_ = Lookup::by_name;
+  std::atomic<bool> keeps_last_mark_{false};  ///< see lend_write_lock()
   bool wal_through_mount_ = false;
   bool writes_as_client_ = false;
   bool has_private_wal_ = false;

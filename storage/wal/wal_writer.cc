@@ -298,6 +298,7 @@ void WalWriter::cancel() {
 void WalWriter::release() {
   if (!locked_) return;
   locked_ = false;
+  if (options_.lend_write_lock) return files_.lend_write_lock();
   if (!options_.hold_write_locks && !release_deferred_) files_.unlock(ShmLock::write, 1);
 }
 

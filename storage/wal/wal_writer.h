@@ -30,6 +30,9 @@ namespace sluice::storage {
 struct WalWriterOptions {
   bool hold_write_locks = false;  ///< keep WRITE and CKPT between change sets
   int lock_wait_ms = 5000;
+  /// With `hold_write_locks`, clients get WRITE between change sets. The mount must refuse their writes to
+  /// the WAL.
+  bool lend_write_lock = false;
 };
 
 /// The last frame of an applied change set, and the database's state after it.
@@ -103,6 +106,7 @@ class WalWriter {
   Result<void> start_over(std::uint32_t page_size, std::uint32_t page_count, const Pos& pos,
                           sqlite::Salts salts, std::uint32_t checkpoint_sequence) EXCLUDES(mutex_);
   std::uint32_t next_checkpoint_sequence() const { return sequence_ + 1; }
+  bool lends_write_lock() const { return options_.lend_write_lock; }
   bool holds_write_locks() const { return options_.hold_write_locks; }
 
  private:

@@ -52,6 +52,24 @@ class Handler(http.server.BaseHTTPRequestHandler):
             time.sleep(0.005)
         self.reply(rows=rows)
 
+    def visit(self, when="always"):
+        """Counts a visit, like a page that ignores the errors of its statistics. It answers with the number of rows."""
+        with contextlib.closing(sqlite3.connect(f"{MOUNT}/app.db", timeout=20, isolation_level=None)) as db:
+            with contextlib.suppress(sqlite3.Error):
+                db.execute("BEGIN IMMEDIATE")
+                if when == "always":
+                    db.execute("INSERT INTO t VALUES(1)")
+                db.execute("COMMIT")
+            db.rollback()
+            self.reply(rows=db.execute("SELECT count(*) FROM t").fetchone()[0])
+
+    def locked(self, on):
+        """Fails on one node, like a page whose write has got SQLITE_BUSY."""
+        if os.path.basename(MOUNT) == on:
+            self.send_error(500)
+        else:
+            self.reply()
+
     def upload(self, name):
         with open(f"{MOUNT}/{name}", "w", encoding="ascii") as file:
             file.write("uploaded")
@@ -112,7 +130,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         digest = hashlib.sha256()
         for piece in self.body():
             digest.update(piece)
-        if url.path[1:] in ("rows", "upload", "ticks", "events", "websocket", "crash", "truncated", "silent"):
+        if url.path[1:] in ("rows", "visit", "locked", "upload", "ticks", "events", "websocket", "crash", "truncated", "silent"):
             getattr(self, url.path[1:])(**dict(urllib.parse.parse_qsl(url.query)))
         else:
             self.reply(sha256=digest.hexdigest())

@@ -119,6 +119,7 @@ class SimMount final : public Mount, private Observer, private SideFileObserver 
   void drain_transactions(FunctionRef<bool()>) override {}     // each client uses one database at a time
   bool finish_writes(MonotonicTime) override { return true; }  // the simulator upgrades no node
   std::uint64_t ended_writes() const override { return 0; }    // the simulator has no proxy
+  std::uint64_t refused_writes() const override { return 0; }
   std::set<std::string> databases_in_use() const override {
     std::set<std::string> names;
     AppMount::instance().for_each_open(mountpoint_, [&](const Op& op) {

@@ -258,7 +258,7 @@ TEST_F(QuorumCommits, CommitRefusedAtEpochEndIsReverted) {
     bool has_replicated_below(std::string_view) const override { return false; }
     bool is_replicated_entry(const std::string&) const override { return false; }
     bool is_locked(std::string_view) const override { return true; }
-    bool uses_quorum(std::string_view) const override { return false; }
+    bool must_see_wal_writes(std::string_view) const override { return false; }
   } names;
   WriteGuard next(names, {.allow_write_opens = true});
   next.start_serving();

@@ -97,7 +97,7 @@ class Init(ClusterCase):
         self.init("b", "c", extra=["--run-on", "all", "--edge", "a"])
         self.init("b", "c", "d", extra=["--run-on", "all", "--edge", "a"])
         self.assertEqual(sorted(os.listdir(self.root + "/cluster/a")), ["ca.pem", "node.key", "node.pem", "sluice.yml"])
-        self.assertIn('primary-url: "https://b:20202"', self.files()["a/sluice.yml"])
+        self.assertIn('primary-url: "https://b:20202,https://c:20202', self.files()["a/sluice.yml"])
         self.assertNotRegex(self.files()["a/sluice.yml"], "bucket|backup|access")
         self.assertIn("members:", self.files()["d/sluice.yml"])
         self.assertIn("another name", self.init("b", "c", extra=["--edge", "d"], code=1))

@@ -21,7 +21,7 @@ class FakeNames final : public ReplicatedNames {
   bool has_replicated_below(std::string_view directory) const override { return directory == "dir"; }
   bool is_replicated_entry(const std::string&) const override { return false; }
   bool is_locked(std::string_view name) const override { return name == "a.db"; }
-  bool uses_quorum(std::string_view) const override { return false; }
+  bool must_see_wal_writes(std::string_view) const override { return false; }
 };
 const FakeNames kNames{};
 
