@@ -86,6 +86,7 @@ Message set_sync(Config& c, const std::string& v) {
   const auto mode = parse_sync_mode(v);
   if (!mode) return "'" + v + "' is not async, quorum, backup or a number of members";
   c.sync.mode = *mode;
+  c.is_sync_given = true;
   return std::nullopt;
 }
 
@@ -449,7 +450,8 @@ const std::vector<ConfigKey>& node_keys() {
        }},
       {"sync", "--sync", "async|quorum|backup|N",
        "number of nodes, including the primary, that must have a commit on disk before it succeeds, and "
-       "likewise a change of a name, owner or mode: async (default) is 1, quorum is a majority; backup "
+       "likewise a change of a name, owner or mode: async is 1, quorum is a majority (the default with a "
+       "lease store, except with --ephemeral); backup "
        "waits for --backup instead of other nodes",
        set_sync},
       {"sync-wait", "--sync-wait", "commit|response",
@@ -578,6 +580,9 @@ std::vector<ConfigError> finish_config(Config& config) {
   if (config.ephemeral) finish_ephemeral(config, errors);
   if (config.lease.elects()) {
     finish_lease(config, errors);
+    // A failover must lose no confirmed commit. Other nodes' disks are no help without lasting ones.
+    if (!config.is_sync_given && !config.ephemeral && !config.sync.rules().backup)
+      config.sync.mode.majority = true;
   } else if (config.candidate == false && !config.is_replica()) {
     // LiteFS's static lease: a replica's advertise-url is the primary's.
     config.primary_url = std::exchange(config.advertise_url, {});

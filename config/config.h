@@ -60,6 +60,7 @@ struct Config {
   std::string data_dir;
   std::string listen = "127.0.0.1:20202";  ///< host:port; an empty host means every address
   bool is_listen_given = false;
+  bool is_sync_given = false;
   bool ephemeral = false;  ///< the node has no lasting disk or address (decision 0043)
   bool volume = false;     ///< an ephemeral node without peers, which `sluice volumes` runs (decision 0052)
   SecretFiles secrets;

@@ -4,15 +4,19 @@
 #include <fmt/format.h>
 #include <sys/stat.h>
 #include <sys/sysmacros.h>
+#include <unistd.h>
 
 #include <cerrno>
 #include <chrono>
+#include <csignal>
 #include <cstdlib>
+#include <ctime>
 #include <fstream>
 #include <limits>
 #include <set>
 #include <sstream>
 
+#include "base/clock.h"
 #include "base/confined.h"
 #include "base/mutex.h"
 #include "storage/sqlite/wal_index.h"
@@ -20,7 +24,6 @@
 namespace sluice::storage {
 namespace {
 
-// Poll, because F_OFD_SETLKW has no timeout and the kernel does not announce an unlock.
 constexpr auto kRetry = std::chrono::milliseconds(1);
 
 struct flock make_lock(short type, std::uint64_t start, std::uint64_t length) {
@@ -58,6 +61,33 @@ Result<void> ofd_lock_wait(int fd, short type, std::uint64_t start, std::uint64_
     if (now >= deadline) return locked;
     never.wait_until(mutex, std::min(deadline, now + kRetry));
   }
+}
+
+// Only a signal ends the kernel's wait. The timer repeats, because its first signal may precede that wait.
+Result<void> ofd_lock_at_release(int fd, short type, std::uint64_t start, std::uint64_t length, int wait_ms) {
+  constexpr long kRepeatNs = 10'000'000;
+  const MonotonicTime deadline = deadline_in(std::chrono::milliseconds(wait_ms));
+  struct sigaction interrupt{};
+  interrupt.sa_handler = [](int) {};
+  sigevent event{};
+  event.sigev_notify = SIGEV_THREAD_ID;
+  event.sigev_signo = SIGRTMIN;
+  event._sigev_un._tid = ::gettid();
+  timer_t timer{};
+  if (::sigaction(SIGRTMIN, &interrupt, nullptr) != 0 || ::timer_create(CLOCK_MONOTONIC, &event, &timer) != 0)
+    return errno_error("create a timer", errno);
+  sigset_t only{};
+  sigset_t former{};
+  ::sigemptyset(&only);
+  ::sigaddset(&only, SIGRTMIN);
+  ::pthread_sigmask(SIG_UNBLOCK, &only, &former);
+  const itimerspec times{{0, kRepeatNs}, {wait_ms / 1000, wait_ms % 1000 * 1'000'000L + 1}};
+  struct flock lock = make_lock(type, start, length);
+  if (::timer_settime(timer, 0, &times, nullptr) == 0)
+    while (::fcntl(fd, F_OFD_SETLKW, &lock) != 0 && errno == EINTR && monotonic_now() < deadline) continue;
+  ::timer_delete(timer);
+  ::pthread_sigmask(SIG_SETMASK, &former, nullptr);
+  return ofd_lock(fd, type, start, length);
 }
 
 Result<bool> ofd_is_locked(int fd, std::uint64_t start, std::uint64_t length) {

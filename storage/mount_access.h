@@ -129,6 +129,9 @@ class MountAccess {
 /// `deadline_ms` milliseconds.
 Result<void> ofd_lock(int fd, short type, std::uint64_t start, std::uint64_t length);
 Result<void> ofd_lock_wait(int fd, short type, std::uint64_t start, std::uint64_t length, int deadline_ms);
+/// Like ofd_lock_wait(), but the kernel wakes it at each release. Polling can miss them all if a client takes
+/// the lock again at once.
+Result<void> ofd_lock_at_release(int fd, short type, std::uint64_t start, std::uint64_t length, int wait_ms);
 /// True if another owner holds any lock on the range. Uses F_OFD_GETLK; issues no FUSE request.
 Result<bool> ofd_is_locked(int fd, std::uint64_t start, std::uint64_t length);
 /// True if another owner holds a write lock on SQLite's PENDING byte or RESERVED byte of the database file at

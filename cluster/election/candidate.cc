@@ -84,6 +84,7 @@ Result<void> Candidate::campaign() {
   }
   ctx_.status.update([&](ElectionStatus& s) {
     s.has_all_commits = has_all_commits;
+    s.has_only_own_copy = answers.size() == 1 && rules.uses_quorum() && !rules.ephemeral;
     s.follows_handoff = plan.is_handoff;
     s.last_resort = ctx_.forced() || ctx_.membership.record().members.size() == 1;
   });
@@ -171,7 +172,8 @@ std::vector<Member> Candidate::members_to_ask() const {
   for (const Member& member : record.members) add(member);
   for (const std::string& url : record.nodes_with_data) add({NodeId(0), "", url, false});
   // DNS can take longer than the lease lasts, and the record suffices unless a member's address has changed.
-  if (record.members.empty() || ctx_.failures > 0)
+  // An empty node must not restore the backup while a reader has later commits.
+  if (record.members.empty() || ctx_.failures > 0 || (ctx_.role.can_recover() && !record.rules.ephemeral))
     for (const std::string& url : resolve_members(ctx_.options.members, ctx_.options.self.url))
       add({NodeId(0), "", url, false});
   if (record.members.empty())  // the store may have lost its record

@@ -37,7 +37,7 @@ struct Record {
 };
 
 inline constexpr const char* kNotAMember =
-    "this node's disk is new or a copy, and may lack the cluster's data; start a member, or accept data loss "
+    "this node is no member, and may lack the cluster's data; start a member, or accept data loss "
     "with `sluice cluster promote --force`";
 
 /// 16 hex digits, or empty if the lineage has no cluster.

@@ -118,6 +118,15 @@ class ElectionImpl final : public Election {
     return call_until_done(advance, deadline);
   }
 
+  Result<void> retire(NodeId node, MonotonicTime deadline) override {
+    const auto retire_now = [&]() -> Result<void> {
+      TRY(check_primary());
+      std::get<Leader>(state_).retire(node);
+      return {};
+    };
+    return call<void>(retire_now, deadline);
+  }
+
   Result<void> set_sync_mode(storage::SyncMode mode, MonotonicTime deadline) override {
     bool is_recorded = false;
     const auto advance = [&]() -> Result<bool> {

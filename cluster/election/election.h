@@ -56,7 +56,8 @@ struct ElectionOptions {
   Duration quiet_read_interval{};
   /// A member of a synchronous cluster has lost a primary that is silent for this long (decision 0026).
   Duration loss_timeout = std::chrono::milliseconds(1250);
-  Duration vouch_term = std::chrono::seconds(10);  ///< the lease time; a renewal is late after half of it
+  Duration away_timeout = std::chrono::seconds(2);  ///< a member that is silent for this long loses its place
+  Duration vouch_term = std::chrono::seconds(10);   ///< the lease time; a renewal is late after half of it
   /// A new primary's application has this long to start before its failure can cause a handoff.
   Duration application_grace = std::chrono::seconds(10);
   std::function<void(const Lease* held)> note_lease{};  ///< see LeaseKeeperOptions::note
@@ -97,13 +98,15 @@ struct ElectionStatus {
   DiskHealth disk;
   std::vector<Member> members;         ///< from the cached cluster record
   bool is_synchronous = false;         ///< likewise
+  std::size_t listed = 0;              ///< the number of ElectionOptions::members
   std::optional<Duration> lease_left;  ///< set while leading, unless the lease is static
   bool holds_lease = false;
   std::uint64_t elections_won = 0;  ///< since the process started
   std::uint64_t leases_lost = 0;    ///< epochs ended by an expired or revoked lease
   std::uint64_t handoffs = 0;
   LatencyCounts renewals{};
-  bool last_resort = false;  ///< the latest candidacy was forced, or this node was the only member
+  bool has_only_own_copy = false;  ///< it has won an election by quorum without an answer from another node
+  bool last_resort = false;        ///< the latest candidacy was forced, or this node was the only member
   /// The latest candidacy has found every successful commit: each commit had waited for a quorum, and a
   /// quorum of members has answered.
   bool has_all_commits = false;
@@ -163,6 +166,9 @@ class Election {
   /// few other members are up to date. After Errc::deadline the removal may still complete. Also
   /// Errc::read_only and Errc::not_found.
   virtual Result<void> forget(const std::string& node, MonotonicTime deadline) = 0;
+  /// On the primary, gives the place of `node`, which is stopping, to another candidate, or drops it, if the
+  /// cluster can spare it. Also succeeds if the node stays a member.
+  virtual Result<void> retire(NodeId node, MonotonicTime deadline) = 0;
   /// On the primary, records `mode` for all nodes, and begins a new epoch with it (decision 0027). Returns
   /// once it holds for the earlier commits too. Errc::busy: too few members are up to date for it. After
   /// Errc::deadline the change may still complete. Also Errc::read_only.

@@ -23,9 +23,10 @@ bool ElectionContext::can_others_lead(MonotonicTime deadline) const {
   const auto is_in_sync = [&others](const PeerState& state) {
     return std::ranges::find(others, state.id, &Member::id)->in_sync;
   };
+  const std::size_t needed =
+      rules.goes_on_alone(all) ? 1 : std::max(rules.answers_needed(all), rules.copies_needed(all));
   const bool can_elect =
-      rules.uses_quorum() ? eligible.size() >= std::max(rules.answers_needed(all), rules.copies_needed(all))
-                          : std::ranges::any_of(eligible, is_in_sync);
+      rules.uses_quorum() ? eligible.size() >= needed : std::ranges::any_of(eligible, is_in_sync);
   return can_elect && std::ranges::count(eligible, Eligibility::candidate, &PeerState::eligibility) != 0;
 }
 

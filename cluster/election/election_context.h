@@ -29,7 +29,10 @@ struct ElectionContext {
                          [this](MonotonicTime deadline) { return must_yield(deadline); },
                          [this] { return status.is_synchronous() && role.rules().is_synchronous(); }}),
         failsafe(threads, node, keeper, options) {
-    status.update([this](ElectionStatus& s) { s.candidate = options.candidate; });
+    status.update([this](ElectionStatus& s) {
+      s.candidate = options.candidate;
+      s.listed = options.members.size();
+    });
   }
 
   NodeId node_id() const { return options.current_node_id ? options.current_node_id() : options.node_id; }

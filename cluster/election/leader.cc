@@ -3,6 +3,7 @@
 #include "base/check.h"
 #include "cluster/election/final_transfer.h"
 #include "cluster/election/member_url.h"
+#include "cluster/election/voters.h"
 
 namespace sluice::cluster {
 
@@ -38,6 +39,10 @@ Leader::Leader(ElectionContext& context, Epoch lease_epoch, Origin origin)
     if (lists.size() > 1) next_members_ = lists.back();
     ctx_.set_voters(epoch_, lists);
   }
+  // The other one of two has been silent for long enough to lose the lease, and did not answer since.
+  if (origin == Origin::elected && ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock()).has_only_own_copy)
+    for (const Member& member : ctx_.membership.record().members)
+      last_connected_[member.id] = ctx_.now() - silence_limit();
   // A node that leads by force, or as the only member, must wait until other nodes have joined it. Otherwise
   // the limit allows for the former primary, which connects only after its demotion.
   if (origin == Origin::elected && !ctx_.forced() && ctx_.membership.record().members.size() > 1)
@@ -95,6 +100,28 @@ Leader::NextStep Leader::load_record() {
   return std::nullopt;
 }
 
+// While the list is short, the candidates that are about to join count too.
+std::vector<Member> Leader::connected_voters() const {
+  const Record& record = ctx_.membership.record();
+  const bool has_room = record.members.size() < ctx_.role.most_copies();
+  std::vector<Member> connected = ctx_.role.adopted_members();
+  std::erase_if(connected, [&](const Member& node) {
+    const bool may_join = (has_room || has_id(next_members_, node.id) ||
+                           std::ranges::any_of(record.members,
+                                               [&node](const Member& member) {
+                                                 return is_same_address(member.url, node.url);
+                                               })) &&
+                          node.is_candidate && !std::ranges::contains(record.forgotten, node.id);
+    return record.find(node.id) == nullptr && !may_join;
+  });
+  return connected;
+}
+
+// Only a synchronous primary hears its members several times a second.
+Duration Leader::silence_limit() const {
+  return ctx_.role.rules().is_synchronous() ? ctx_.options.away_timeout : ctx_.options.cut_off_timeout;
+}
+
 // Members may need long to catch up and adopt the epoch. Until they have, their connections count.
 bool Leader::quorum_lost() {
   const Record& record = ctx_.membership.record();
@@ -103,20 +130,23 @@ bool Leader::quorum_lost() {
     quorum_expires_.reset();
     return false;
   }
-  std::vector<Member> connected = ctx_.role.adopted_members();
-  std::erase_if(connected, [&](const Member& m) { return std::ranges::count(record.forgotten, m.id) != 0; });
-  const bool has_quorum = connected.size() + 1 >= copies;
+  const bool has_quorum = connected_voters().size() + 1 >= copies;
   had_quorum_ |= has_quorum;
   if (has_quorum || (!had_quorum_ && quorum_expires_ && ctx_.role.connected_members() + 1 >= copies))
     quorum_expires_ = std::max(quorum_expires_.value_or(kLongAgo), ctx_.after(ctx_.options.cut_off_timeout));
   ctx_.may_be_unreachable = !had_quorum_;
-  return quorum_expires_ && ctx_.now() >= *quorum_expires_;
+  // One of two needs the time to drop the other.
+  const Duration dropped_after = silence_limit() + 3 * kRecordInterval;
+  const Duration grace = ctx_.role.rules().goes_on_alone(record.members.size())
+                             ? std::max(dropped_after - ctx_.options.cut_off_timeout, Duration::zero())
+                             : Duration::zero();
+  return quorum_expires_ && ctx_.now() >= *quorum_expires_ + grace;
 }
 
 // A network can carry the heartbeats and drop the larger packets, so connections prove too little.
 bool Leader::commits_reach_no_quorum() {
   const std::size_t copies = ctx_.role.rules().copies_needed(ctx_.membership.record().members.size());
-  const std::vector<Member> connected = ctx_.role.adopted_members();
+  const std::vector<Member> connected = connected_voters();
   bool has_progressed =
       static_cast<std::size_t>(std::ranges::count_if(connected, &Member::in_sync)) + 1 >= copies;
   if (!has_progressed) {
@@ -169,7 +199,10 @@ void Leader::update_record() {
   }
   if (change == ChangeState::failed)
     LOG_WARN("gave up a change of the members, because a node has fallen behind");
-  if (ends_change) next_members_.clear();
+  if (ends_change) {
+    next_members_.clear();
+    forgetting_.reset();
+  }
   // The new members may be gone before the next step sees them as a quorum.
   if (change == ChangeState::ready && record.members.size() >= ctx_.role.rules().copies)
     quorum_expires_ = ctx_.after(ctx_.options.cut_off_timeout);
@@ -180,41 +213,92 @@ void Leader::update_record() {
   ctx_.publish(ElectionState::leading, epoch_);
 }
 
-// Adds the nodes that may join now. Stricter `sync` settings need the same steps, because the earlier commits
-// have too few copies for them.
+std::vector<Member> Leader::wanted_members(const std::vector<Member>& connected) {
+  const Record& record = ctx_.membership.record();
+  const QuorumRules rules = ctx_.role.rules();
+  const unsigned copies = ctx_.role.most_copies();
+  // An ephemeral node cannot wait for a place, because its predecessor is about to vanish.
+  VoterChoice choice{
+      .present = record.members,
+      .spares = {},
+      .away = {},
+      .readers = {},
+      .required = {ctx_.node_id(), settling_for_.value_or(NodeId(0))},
+      .wanted = rules.ephemeral ? SIZE_MAX : wanted_voters(ctx_.options.members.size(), copies),
+      .fewest = fewest_voters(rules, record.members.size(), copies)};
+  const Duration patience = silence_limit();
+  // A member with a full or hung disk stays connected.
+  const bool is_stalled = ctx_.now() - progressed_at_ >= ctx_.options.cut_off_timeout;
+  std::erase_if(leaving_until_,
+                [&](const auto& one) { return !has_id(connected, one.first) || ctx_.now() > one.second; });
+  for (const Member& seen : connected) {
+    if (seen.id == NodeId(0) || seen.id == ctx_.node_id()) continue;
+    if (record.find(seen.id) != nullptr) {
+      if (!seen.is_candidate && record.lists(seen.id, seen.url)) choice.readers.insert(seen.id);
+      continue;
+    }
+    if (!seen.in_sync || !seen.is_candidate || seen.silence >= patience || leaving_until_.contains(seen.id) ||
+        std::ranges::contains(record.forgotten, seen.id))
+      continue;
+    // A member at the same URL has a new disk, unless it is still connected.
+    const auto is_replaced = [&seen](const Member& member) { return is_same_address(member.url, seen.url); };
+    const auto old =
+        seen.url.empty() ? choice.present.end() : std::ranges::find_if(choice.present, is_replaced);
+    if (old == choice.present.end() && (seen.url.empty() || std::ranges::none_of(choice.spares, is_replaced)))
+      choice.spares.push_back(seen);
+    else if (old != choice.present.end() && old->id != ctx_.node_id() && !has_id(connected, old->id))
+      *old = seen;
+  }
+  for (const Member& member : choice.present) {
+    const auto seen = std::ranges::find(connected, member.id, &Member::id);
+    const auto last = last_connected_.find(member.id);
+    const Duration silence = seen != connected.end() ? seen->silence
+                             : settling_for_
+                                 ? Duration::max()
+                                 : ctx_.now() - (last != last_connected_.end() ? last->second : began_);
+    const bool holds_up_commits = is_stalled && seen != connected.end() && !seen->in_sync;
+    if (silence >= patience || holds_up_commits || leaving_until_.contains(member.id))
+      choice.away.insert(member.id);
+  }
+  return choose_voters(choice);
+}
+
+// Stricter `sync` settings need the same steps as other members, because the earlier commits have too few
+// copies for them.
 void Leader::begin_wanted_change(const std::vector<Member>& connected) {
   const Record& record = ctx_.membership.record();
-  std::vector<Member> members = record.members;
   const QuorumRules rules = ctx_.role.rules();
   // I21: once the record says so, a candidate relies on the backup for the earlier commits too.
   const bool awaits_backup = rules.backup && record.rules != rules && !ctx_.role.has_uploaded_initial_data();
   if (awaits_backup) return;
-  bool has_changed = record.rules != rules;
-  const auto is_gone = [&](const Member& member) {
-    const auto last = last_connected_.find(member.id);
-    const MonotonicTime seen_at = last != last_connected_.end() ? last->second : began_;
-    return member.id != ctx_.node_id() && !has_id(connected, member.id) &&
-           ctx_.now() - seen_at >= ctx_.options.cut_off_timeout;
-  };
-  if (rules.ephemeral && std::erase_if(members, is_gone) != 0) has_changed = true;
-  for (const Member& seen : connected) {
-    if (!seen.in_sync || seen.id == NodeId(0) || has_id(members, seen.id) ||
-        std::ranges::count(record.forgotten, seen.id) != 0)
-      continue;
-    // A member at the same URL has a new disk, unless it is still connected.
-    const auto is_replaced = [&seen](const Member& member) { return is_same_address(member.url, seen.url); };
-    const auto old = seen.url.empty() ? members.end() : std::ranges::find_if(members, is_replaced);
-    if (old == members.end())
-      members.push_back(seen);
-    else if (old->id != ctx_.node_id() && !has_id(connected, old->id))
-      *old = seen;
-    else
-      continue;
-    has_changed = true;
-  }
+  std::vector<Member> members = wanted_members(connected);
+  const bool has_changed = record.rules != rules || !std::ranges::is_permutation(members, record.members, {},
+                                                                                 &Member::id, &Member::id);
   if (!has_changed || change_state(members, connected) == ChangeState::failed) return;
   if (const Result<void> begun = begin_change(std::move(members)); begun.has_error())
     LOG_WARN("cannot change the members: {}", begun.error().message);
+}
+
+// The next stop may follow at once, so this leaves no absent member that could be replaced.
+void Leader::settle_members(std::optional<NodeId> successor) {
+  const MonotonicTime deadline = ctx_.after(ctx_.options.cut_off_timeout);
+  const std::unique_ptr<Wakeup> timer = ctx_.tasks.make_wakeup();
+  settling_for_ = successor.value_or(NodeId(0));
+  // A change that had begun before may leave something to do.
+  for (bool was_changing = true; was_changing && has_lease() && ctx_.now() < deadline;) {
+    was_changing = !next_members_.empty();
+    update_record();
+    if (next_members_.empty()) continue;
+    was_changing = true;
+    timer->wait_until(ctx_.after(kChangeInterval / 5));
+  }
+  settling_for_.reset();
+}
+
+void Leader::retire(NodeId node) {
+  constexpr Duration kLongestStop = std::chrono::seconds(30);
+  leaving_until_[node] = ctx_.after(kLongestStop);
+  if (record_loaded_ && !ctx_.status.is_store_failing()) settle_members(std::nullopt);
 }
 
 Result<void> Leader::begin_change(std::vector<Member> next) {
@@ -257,7 +341,7 @@ void Leader::apply_change(Record& record) {
     LOG_INFO("removing the member {} ({})", member.hostname, member.url);
     in_sync_until_.erase(member.id);
     last_connected_.erase(member.id);
-    if (record.rules.ephemeral) return true;  // it may join again at any time
+    if (record.rules.ephemeral || member.id != forgetting_) return true;  // it may join again at any time
     record.forgotten.push_back(member.id);
     forgotten_at_[member.id] = ctx_.now();
     return true;
@@ -297,7 +381,7 @@ void Leader::update_members(Record& record, const std::vector<Member>& connected
     if (seen.id == self || seen.id == NodeId(0)) continue;
     if (record.find(seen.id) != nullptr && !record.lists(seen.id, seen.url) && !may_move(seen, connected))
       continue;
-    last_connected_[seen.id] = ctx_.now();
+    last_connected_[seen.id] = ctx_.now() - seen.silence;
     if (seen.in_sync) in_sync_until_[seen.id] = ctx_.after(kInSyncGrace);
     if (Member* member = record.find(seen.id)) {
       member->hostname = seen.hostname;
@@ -334,6 +418,9 @@ Result<std::vector<Member>> Leader::find_up_to_date(const std::string& node,
     if (member.id == ctx_.node_id() || (!node.empty() && !has_name(member, node))) continue;
     if (member.in_sync && ctx_.membership.record().lists(member.id, member.url))
       found.push_back(member);
+    else if (!member.is_candidate)
+      obstacle =
+          make_error(Errc::invalid_argument, member.hostname + " cannot lead, because it is no candidate");
     else if (std::ranges::count(ctx_.membership.record().forgotten, member.id) != 0)
       obstacle =
           make_error(Errc::not_found,
@@ -435,7 +522,7 @@ void Leader::await_unrecorded_members() {
     return std::ranges::any_of(connected, [&](const Member& seen) {
       const bool has_twin = std::ranges::count(connected, seen.id, &Member::id) > 1;
       const bool has_moved = record.find(seen.id) != nullptr && !record.lists(seen.id, seen.url);
-      const bool is_joining = record.rules.ephemeral && record.find(seen.id) == nullptr;
+      const bool is_joining = record.rules.ephemeral && seen.is_candidate && record.find(seen.id) == nullptr;
       return (has_moved && !has_twin) || is_joining;
     });
   };
@@ -450,10 +537,16 @@ void Leader::await_unrecorded_members() {
 Result<std::optional<Member>> Leader::choose_successor(const std::string& node) {
   if (!record_loaded_) load_record();
   if (!record_loaded_) return make_error(Errc::unavailable, "cannot read the cluster record; try again");
-  if (!superseded_) update_record();  // a node may have caught up since the last step
+  const std::vector<Member> nodes = ctx_.role.adopted_members();
+  const auto named = std::ranges::find_if(
+      nodes, [&node](const Member& one) { return !node.empty() && has_name(one, node); });
+  settle_members(named != nodes.end() ? std::optional(named->id) : std::nullopt);
   if (ctx_.jobs.stopping() || ctx_.role.rules().ephemeral) await_unrecorded_members();
   if (superseded_) return make_error(Errc::read_only, "a later epoch has begun; retry on the new primary");
-  const std::vector<Member> connected = ctx_.role.adopted_members();
+  std::vector<Member> connected = ctx_.role.adopted_members();
+  std::erase_if(connected, [&](const Member& one) {
+    return ctx_.membership.record().find(one.id) == nullptr && (node.empty() || !has_name(one, node));
+  });
   TRY_ASSIGN(const std::vector<Member> successors, find_successors(node, connected));
   const Member& next = successors.front();
   CHECK(next.in_sync && next.id != ctx_.node_id());
@@ -582,6 +675,10 @@ Result<NodeId> Leader::begin_removal(const std::string& node) {
   std::vector<Member> next = ctx_.membership.record().members;
   const auto is_named = [&node](const Member& member) { return has_name(member, node); };
   const auto member = std::ranges::find_if(next, is_named);
+  const std::vector<Member> connected = ctx_.role.adopted_members();
+  if (const auto reader = std::ranges::find_if(connected, is_named);
+      member == next.end() && reader != connected.end())
+    return reader->id;
   if (member == next.end())
     return make_error(Errc::not_found, "the cluster has no member " + node + "; see `sluice status --json`");
   if (std::ranges::count_if(next, is_named) > 1)
@@ -596,6 +693,7 @@ Result<NodeId> Leader::begin_removal(const std::string& node) {
                       fmt::format("commits need {} members, and only {} would remain; lower `sync` first",
                                   ctx_.role.most_copies(), next.size()));
   TRY(begin_change(std::move(next)));
+  forgetting_ = removed;
   record_due_ = ctx_.now();
   return removed;
 }

@@ -46,6 +46,8 @@ class Leader {
   Result<NodeId> begin_removal(const std::string& node);
   /// True once `node` is removed. Errc::busy: the primary has given up the change.
   Result<bool> is_removed(NodeId node) const;
+  /// See Election::retire(). Blocks until the members have changed, for a few seconds at most.
+  void retire(NodeId node);
   /// Records `mode` for Election::set_sync_mode(). Errc::deadline as above.
   Result<void> record_sync_mode(storage::SyncMode mode);
   /// True if the record has another sync mode than this epoch. The caller must step down.
@@ -55,10 +57,14 @@ class Leader {
   void reset_timers();
   NextStep load_record();
   Result<void> check_can_change() const;
+  Duration silence_limit() const;
   bool quorum_lost();
   bool commits_reach_no_quorum();
   void update_record();
   void await_unrecorded_members();
+  void settle_members(std::optional<NodeId> successor);
+  std::vector<Member> connected_voters() const;
+  std::vector<Member> wanted_members(const std::vector<Member>& connected);
   Result<void> write_record(const Record& record);
   void begin_wanted_change(const std::vector<Member>& connected);
   Result<void> begin_change(std::vector<Member> next);
@@ -89,6 +95,10 @@ class Leader {
   std::uint64_t progress_ = 0;
   std::map<NodeId, MonotonicTime> in_sync_until_;
   std::map<NodeId, MonotonicTime> last_connected_;
+  std::map<NodeId, MonotonicTime> leaving_until_;  ///< of the nodes that have announced their stop
+  std::optional<NodeId> forgetting_;               ///< the change is for Election::forget()
+  /// Set while a stop or a handoff waits, with its target or 0. A member that is not connected is then away.
+  std::optional<NodeId> settling_for_;
   std::map<NodeId, MonotonicTime> forgotten_at_;  ///< only of the removals in this term
 };
 

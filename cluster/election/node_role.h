@@ -25,6 +25,9 @@ struct Member {
   bool in_sync = false;
   Epoch adopted{};  ///< in the cluster record: an epoch that the member has durably adopted; 0 if unknown
   std::uint64_t counter = 0;  ///< a value that it has stored for that epoch; see storage::EpochNumbers
+  // Only NodeRole::adopted_members() sets these two.
+  bool is_candidate = true;
+  Duration silence{};  ///< since the primary has last heard it
 };
 
 /// The lists of members of which a commit needs a quorum each: the record's, and during a change also the

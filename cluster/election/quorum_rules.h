@@ -37,8 +37,12 @@ struct QuorumRules {
     if (!majority) return copies;
     return copies == 1 ? members / 2 + 1 : std::min<std::size_t>(copies, members / 2 + 1);
   }
+  /// True if either of two members goes on without the other. Each has every commit, and the record decides
+  /// which one remains.
+  bool goes_on_alone(std::size_t members) const { return majority && copies == 1 && members <= 2; }
   /// R: how many of `members` have to promise.
   std::size_t answers_needed(std::size_t members) const {
+    if (goes_on_alone(members)) return 1;
     const std::size_t holders = copies_needed(members);
     const std::size_t answers = std::max(members + 1 - std::min(holders, members), members / 2 + 1);
     CHECK(answers + holders > members);  // I7: the answers overlap every commit's quorum

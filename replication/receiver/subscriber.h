@@ -34,6 +34,7 @@ struct SubscriberOptions {
   std::string url;  ///< this node's advertised API URL; may be empty
   net::CredentialSource credentials = [] { return net::Credentials{}; };
   DatabaseFilter databases{};
+  bool is_reader = false;  ///< see Hello
   /// Called on the subscriber's thread when this node reaches a watermark. Must not block.
   std::function<void(Watermark)> on_watermark = [](Watermark) {};
   /// Called on the pool when the upstream node has accepted this one, before its first data is stored.

@@ -68,6 +68,7 @@ void UpstreamSession::greet() {
   hello.node_id = options_.node_id;
   hello.hostname = options_.hostname;
   hello.url = options_.url;
+  hello.is_reader = options_.is_reader;
   hello.databases = options_.databases;
   hello.pull = options_.pull_for.has_value();
   // The history check takes the place of this fence, because static primaries do not agree on their numbers.

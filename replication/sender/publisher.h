@@ -82,6 +82,7 @@ struct ReplicaStatus {
   bool is_member = true;                        ///< see ReplicaSession::is_member()
   std::string holder{};       ///< ReplicaRights::holder; empty if the credential has the role member
   std::uint64_t counter = 0;  ///< the value that the replica has stored for `adopted`
+  bool is_reader = false;     ///< see Hello
 };
 
 /// Register it as the store's observer. Runs sockets on its own thread and file I/O on `pool`. Thread-safe.

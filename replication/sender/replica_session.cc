@@ -253,6 +253,7 @@ void ReplicaSession::handle_hello(const Hello& hello) {
     if (!rights_.may_be_member) status_.holder = rights_.holder;
     status_.hostname = hello.hostname;
     status_.url = hello.url;
+    status_.is_reader = hello.is_reader;
     status_.promised = hello.promised;
     status_.address = address_;
     status_.connected_ms = context_.clock.wall_ms();

@@ -56,6 +56,7 @@ void put(const Hello& m, stream::Frame& f) {
   out->set_adopted(m.adopted.value());
   out->set_url(m.url);
   out->set_pull(m.pull);
+  out->set_is_reader(m.is_reader);
   for (const std::string& pattern : m.databases.patterns) out->add_databases(pattern);
   if (m.history) {
     out->mutable_history()->set_lineage(std::string(as_text(storage::encode_lineage(m.history->lineage))));
@@ -599,7 +600,8 @@ Result<Message> decode_general(const stream::Frame& f) {
                            m.pull(),
                            history,
                            databases,
-                           {m.manifest_summary().begin(), m.manifest_summary().end()}});
+                           {m.manifest_summary().begin(), m.manifest_summary().end()},
+                           m.is_reader()});
     }
     case stream::Frame::kToken:
       return decode_token(f.token());

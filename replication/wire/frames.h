@@ -56,6 +56,7 @@ struct Hello {
   std::optional<HistoryCheck> history{};
   DatabaseFilter databases{};
   storage::ManifestSummary manifest_summary{};
+  bool is_reader = false;
 };
 struct Positions {
   struct Entry {

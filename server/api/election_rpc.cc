@@ -303,11 +303,15 @@ Result<void> pull(const PullContext& context, const cluster::Member& member,
 
 std::vector<cluster::Member> adopted_members(const replication::Publisher& publisher, Epoch epoch) {
   const MonotonicTime since = system_clock().now() - kInSync;
+  const std::map<NodeId, MonotonicTime> heard = publisher.last_heard();
   std::vector<cluster::Member> members;
   for (const replication::ReplicaStatus& replica : publisher.replicas()) {
     if (replica.adopted != epoch) continue;
+    const auto last = heard.find(replica.node_id);
+    const bool is_new = last == heard.end() || last->second == kLongAgo;
     const bool in_sync = replica.confirmed && *replica.confirmed >= since;
-    members.push_back({replica.node_id, replica.hostname, replica.url, in_sync, epoch, replica.counter});
+    members.push_back({replica.node_id, replica.hostname, replica.url, in_sync, epoch, replica.counter,
+                       !replica.is_reader, is_new ? Duration::zero() : system_clock().now() - last->second});
   }
   return members;
 }

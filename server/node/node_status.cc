@@ -38,7 +38,7 @@ NodeStatus NodeImpl::basic_status() const {
   s.data_dir = config_.data_dir;
   s.epochs = store_->epochs().numbers();
   s.candidate = config_.is_candidate();
-  s.configured_sync = config_.sync.mode;
+  s.configured_sync = config_.is_sync_given ? config_.sync.mode : SyncMode();
   s.cluster_sync = sync_.cluster_mode();
   s.subscription = config_.databases.patterns;
   if (const auto tls = secrets_->credentials().tls) s.certificate_expires_ms = tls->certificate().expires_ms;

@@ -29,16 +29,17 @@ Result<void> NodeImpl::upgrade() {
 
 void NodeImpl::hand_over() {
   if (!elector_ || config_.volume || !roles_->is_leading()) return;
+  const bool waits_for_successor = config_.ephemeral || elector_->can_spare_this_member();
   const Result<void> handed = run_with_heartbeats([this] { return elector_->promote("", false, false); });
   if (handed.has_error()) return LOG_INFO("stopping without a handoff: {}", handed.error().message);
   // The successor asks for this node's promise. A container's address vanishes with it, so that request would
-  // last until its timeout.
+  // last until its timeout. Only the successor can take this node off the list of members.
   const MonotonicTime deadline = deadline_in(std::chrono::seconds(3));
   const auto has_successor = [this] {
     const std::shared_ptr<ReplicaRole> replica = roles_->replica();
     return replica == nullptr || replica->connected();
   };
-  while (config_.ephemeral && !has_successor() && monotonic_now() < deadline)
+  while (waits_for_successor && !has_successor() && monotonic_now() < deadline)
     std::this_thread::sleep_for(std::chrono::milliseconds(20));
 }
 
@@ -116,7 +117,10 @@ Result<void> NodeImpl::stop() {
   if (!config_.volume) await_lease_for_last_uploads();  // the service starts a volume again instead
   if (owner_guard_ && owner_guard_->bars_leading()) backup_->cancel_reads();  // it may be asking the store
   if (owner_guard_) owner_guard_->stop();
-  if (has_started_ && config_.run_on == RunOn::primary) stop_application();
+  if (has_started_ && config_.run_on == RunOn::primary)
+    stop_application();
+  else if (has_started_ && elector_)
+    elector_->announce_stop();
   if (record_)
     ignore_error(record_->save_settings(ApplicationRecord::Upload::if_changed), "the next start does it");
   stopping_ = true;

@@ -149,6 +149,14 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
     list.add(Kind::configuration, Severity::warning,
              "this node is the only member, so each quorum commit is on one disk only",
              "start two more nodes");
+  else if (status.election && !status.is_ephemeral && !status.election->members.empty() &&
+           status.election->members.size() + static_cast<std::size_t>(std::ranges::count_if(
+                                                 status.replicas, &replication::ReplicaStatus::is_reader)) <
+               status.election->listed)
+    list.add(Kind::election, Severity::warning,
+             fmt::format("the cluster has {} members, and lease.members lists {} nodes",
+                         status.election->members.size(), status.election->listed),
+             "start the others, or remove them from that list");
   list.add_each(Kind::election, status.replicas, Severity::warning, "members have a new address or disk",
                 "wait before you stop another node",
                 [&status](const auto& replica) { return describe_unrecorded_member(status, replica); });

@@ -12,11 +12,13 @@
 #include "cluster/election/member_url.h"
 #include "cluster/election/members.h"
 #include "cluster/election/membership_store.h"
+#include "cluster/election/voters.h"
 #include "config/access_config.h"
 #include "net/url/url.h"
 #include "server/api/election_rpc.h"
 #include "server/backup/node_backup.h"
 #include "server/roles/role_change.h"
+#include "storage/recovery/missing_databases.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {
@@ -75,6 +77,8 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   options.members = parts.config.lease.members;
   options.stop_time = std::min(options.stop_time, parts.config.lease.ttl() / 5);
   options.loss_timeout = parts.config.lease.loss_timeout();
+  // An idle replica speaks once a second.
+  options.away_timeout = std::max(options.away_timeout, kill_after_silence(parts.config.lease));
   options.vouch_term = parts.config.lease.ttl();
   if (parts.config.lease.uses_bucket()) options.quiet_read_interval = parts.config.lease.ttl() / 3;
   options.hold_requests = [application = parts.application] { return application->pause(); };
@@ -262,6 +266,12 @@ std::string Elector::backup_unfitness() const {
   return "this node could not continue the backup to " + access.error().message;
 }
 
+bool Elector::can_spare_this_member() const {
+  const std::size_t members = status().members.size();
+  return rules().is_synchronous() &&
+         std::max(members, connected_members() + 1) > cluster::fewest_voters(rules(), members, most_copies());
+}
+
 void Elector::announce_stop() {
   const std::shared_ptr<ReplicaRole> replica = roles_.replica();
   if (replica == nullptr || !replica->connected() || !rules().is_synchronous()) return;
@@ -280,6 +290,7 @@ void Elector::release_member(NodeId member) {
     leaving_until_[member] =
         deadline_in(std::chrono::seconds(10));  // in case it is back before a call notices its absence
   };
+  ignore_error(election_->retire(member, deadline_in(kPromiseLimit)), "its place is free once it is silent");
   if (parts_.config.run_on != RunOn::primary) return;
   note_leaving();
   const std::optional<RunPeriod> period = run_period();
@@ -679,6 +690,7 @@ Result<void> Elector::lead(Epoch epoch) {
   using storage::EpochStart;
   if (parts_.config.keeps_lease()) TRY(volume_files_.save_lease());
   const cluster::ElectionStatus won = status();
+  if (won.has_only_own_copy && !won.last_resort) TRY(storage::check_has_all_databases(parts_.store));
   // With `sync-wait: response`, a commit succeeds before it has its quorum.
   const bool is_lossless = won.has_all_commits && parts_.sync.policy().holds_commits();
   const bool may_overlap = rules().is_synchronous() && epoch > Epoch(1) && !won.follows_handoff;

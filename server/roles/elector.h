@@ -43,6 +43,9 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   bool is_standing_by() const;
   /// Why this replica's access to the backup keeps it from being ready, or an empty string. Does not block.
   std::string backup_unfitness() const;
+  /// On the primary, true if its successor could give its place among the members to another node, or drop
+  /// it.
+  bool can_spare_this_member() const;
   /// On a replica, calls release_member() on the primary.
   void announce_stop();
   /// Handles POST /v1/leave. If commits will have no quorum without `member`, it first stops an application

@@ -134,6 +134,7 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
   options.store = &parts_.store;
   options.check_history = !parts_.config.lease.elects();  // an election compares the members itself
   options.url = parts_.config.advertise_url;
+  options.is_reader = !parts_.config.is_candidate();
   if (options.check_history) {
     options.other_urls = parts_.config.other_primary_urls;
     options.known_cluster = load_cluster_urls(parts_.store, primary->url);

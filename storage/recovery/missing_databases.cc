@@ -43,6 +43,16 @@ Result<void> add_missing_databases(const Store& store, const std::vector<std::st
   return set_missing_databases(store, all);
 }
 
+Result<void> check_has_all_databases(const Store& store) {
+  TRY_ASSIGN(const std::vector<std::string> names, read_missing_databases(store));
+  for (const std::string& name : names)
+    if (!has_arrived(store, name))
+      return make_error(Errc::position, "this node lacks " + name +
+                                            "; start the other member, or go on without that database with "
+                                            "`sluice cluster promote --force`");
+  return {};
+}
+
 Result<void> withhold_missing_databases(Store& store) {
   TRY_ASSIGN(const std::vector<std::string> names, read_missing_databases(store));
   for (const std::string& name : names) {

@@ -354,7 +354,9 @@ void LiveFiles::allow_wal_restart() {
 
 Result<void> LiveFiles::lock_shm(short type, ShmLock first, unsigned count, int wait_ms) {
   const auto start = static_cast<std::uint64_t>(first);
-  Result<void> locked = ofd_lock_wait(shm_locks().get(), type, start, count, wait_ms);
+  const bool is_lent = keeps_last_mark_ && first == ShmLock::write && wait_ms != 0;
+  Result<void> locked =
+      (is_lent ? ofd_lock_at_release : ofd_lock_wait)(shm_locks().get(), type, start, count, wait_ms);
   if (locked.has_value() || locked.error().code != Errc::busy || wait_ms == 0) return locked;
   return make_error(Errc::busy, shm_name() + " is locked by " +
                                     describe_holders(lock_holders(shm_locks().get(), start, count)));

@@ -176,6 +176,8 @@ class Node:
 
     # The uid that root's nodes give their mounts to, or None.
     owner = None
+    # See start().
+    has_default_sync = False
     # The credentials of request(): an ssl.SSLContext and a token.
     tls = token = None
 
@@ -231,6 +233,9 @@ class Node:
         command = [self.binary, "mount", "--data", self.data, "--listen", f"{self.host}:{self.port}"]
         if self.primary_url:
             command += ["--primary-url", self.primary_url]
+        # The tests of elections name each mode that waits.
+        if "--lease" in self.extra and not {"--sync", "--ephemeral"} & set(self.extra) and not self.has_default_sync:
+            command += ["--sync", "async"]
         command += self.owner_flags() + self.extra + [self.mount] + (["--", *self.command] if self.command else [])
         with open(self.log_path, "ab") as log:
             log.write(f"==== {time.monotonic():.6f} {' '.join(command)}\n".encode())

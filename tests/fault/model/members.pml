@@ -35,7 +35,13 @@
 #define W_IS_2 32
 #define MAJORITY(list) (COUNT(list) / 2 + 1)
 #define W(list) (((list) & W_IS_2) -> 2 : MAJORITY(list))
-#define R(list) MAX(COUNT(list) - W(list) + 1, MAJORITY(list))
+/* Either of two members may lead alone. */
+#ifdef BROKEN_ALONE /* also one of three */
+#define GOES_ON_ALONE(list) (!((list) & W_IS_2) && COUNT(list) <= 3)
+#else
+#define GOES_ON_ALONE(list) (!((list) & W_IS_2) && COUNT(list) <= 2)
+#endif
+#define R(list) (GOES_ON_ALONE(list) -> 1 : MAX(COUNT(list) - W(list) + 1, MAJORITY(list)))
 #define HAS_QUORUM(nodes, list) (COUNT((nodes) & (list)) >= W(list))
 #if defined(FIXED) || defined(RULES)
 #define FIRST_RULE W_IS_2

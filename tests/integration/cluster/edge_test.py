@@ -1,11 +1,13 @@
 """Replicas that run an application far from their cluster."""
 
 import concurrent.futures
+import pathlib
 import sqlite3
 import time
 
 from backup_case import execute
-from cases import connect, settled_position, wait_until
+from cases import BINARY, connect, count, settled_position, wait_until
+from cluster_nodes import ClusterNode, Etcd, Loopback
 from durability_test import RESPONSE, WEBSOCKET, insert
 from proxy import Proxy
 from proxy_test import ProxiedNode, ProxyCase, cookie_of
@@ -141,3 +143,65 @@ class Cluster(ProxyCase):
         link.heal()
         settled_position(primary, edge, "app.db")
         self.assertEqual(self.send(edge, "GET", "/rows").json["rows"], 2)
+
+
+class Voters(ProxyCase):
+    def machines(self, number):
+        network = Loopback(number)
+        store = Etcd(network, self.root)
+        self.addCleanup(store.kill)
+        store.start()
+        nodes = [ClusterNode(BINARY, self.root, network, store, index) for index in range(number)]
+        for node in nodes:
+            node.has_default_sync = True
+            self.addCleanup(node.close)
+        nodes[0].start()
+        nodes[0].wait_primary()
+        execute(nodes[0].path("app.db"), "PRAGMA journal_mode=wal; CREATE TABLE t(x)")
+        self.assertEqual(nodes[0].status()["sync"]["mode"], "quorum")
+        return nodes
+
+    def test_machines_stop_in_quick_succession(self):
+        nodes = self.machines(7)
+        reader = nodes[6]
+        reader.extra += ["--candidate=false"]
+        for node in reversed(nodes[1:]):
+            node.start()
+            node.wait_ready()
+        nodes[0].wait_members(3)
+        nodes[1].promote()
+        for rows, node in enumerate(nodes[1:5], 1):
+            node.stop()
+            execute(nodes[0].path("app.db"), "INSERT INTO t VALUES(1)")
+            self.assertEqual(count(nodes[0].path("app.db")), rows)
+        primary = nodes[0] if nodes[0].is_primary() else nodes[5]
+        members = {member["hostname"] for member in primary.status()["election"]["members"]}
+        self.assertEqual((len(members), members & {"node0", "node5", "node6"}), (3, {"node0", "node5"}))
+        settled_position(primary, reader, "app.db")
+
+    def test_either_of_two_goes_on_alone_with_every_commit(self):
+        first, second = self.machines(2)
+        for rows, (lost, remaining) in enumerate(((second, first), (first, second))):
+            second.start()
+            second.wait_ready()
+            first.wait_members(2)
+            execute(lost.path("app.db"), "INSERT INTO t VALUES(1)")
+            lost.kill()
+            execute(remaining.path("app.db"), "INSERT INTO t VALUES(1)")
+            self.assertEqual(count(remaining.path("app.db")), 2 * rows + 2)
+            self.assertIn("on one disk only", self.sluice("status", "--url", remaining.url)[0])
+
+    def test_one_of_two_does_not_lead_alone_without_a_database(self):
+        first, second = self.machines(2)
+        second.start()
+        first.wait_members(2)
+        execute(first.path("app.db"), "INSERT INTO t VALUES(1)")
+        for node in second, first:
+            node.kill()
+        for segment in pathlib.Path(second.data, "log", "app.db").glob("*.seg"):
+            segment.write_bytes(b"x" * segment.stat().st_size)
+        second.start()
+        wait_until(lambda: "this node lacks app.db" in second.log_tail(), 30, second.log_tail)
+        first.start()
+        execute(first.path("app.db"), "INSERT INTO t VALUES(1)")
+        self.assertEqual(count(first.path("app.db")), 2)

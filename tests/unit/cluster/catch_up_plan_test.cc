@@ -120,7 +120,7 @@ TEST(CatchUpPlan, AnyTwoQuorumsIntersect) {
       const std::size_t w = copies == 0 ? members / 2 + 1 : copies;
       const std::size_t r = rules.answers_needed(members);
       EXPECT_GT(r + w, members);
-      EXPECT_GT(2 * r, members);
+      EXPECT_TRUE(2 * r > members || (rules.majority && w == members)) << "unless each has every commit";
       EXPECT_LE(r, members);
     }
   }

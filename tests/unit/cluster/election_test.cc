@@ -2,7 +2,10 @@
 
 #include <gtest/gtest.h>
 
+#include <algorithm>
 #include <cstdlib>
+#include <random>
+#include <ranges>
 
 #include "tests/unit/cluster/world.h"
 
@@ -581,14 +584,97 @@ TEST_F(Healing, AnnouncedRestartThatNeverEndsCostsOneLeaseTime) {
   EXPECT_TRUE(commits_within(12s));
 }
 
+TEST_F(Healing, EitherOfTwoMembersGoesOnAloneButNotTheOneThatWasAway) {
+  ASSERT_NO_FATAL_FAILURE(start(30, {.nodes = 2}));
+  const std::size_t second = 1 - old_;
+  world_->kill(second);
+  EXPECT_TRUE(has_members(1));
+  EXPECT_TRUE(keeps_committing(3s)) << world_->describe();
+  world_->kill(old_);
+  world_->start(second);
+  EXPECT_FALSE(world_->wait_for_primary(60s)) << world_->describe();
+  world_->start(old_);
+  ASSERT_TRUE(world_->wait_for_primary()) << world_->describe();
+  ASSERT_TRUE(has_members(2));
+  world_->kill(old_);
+  world_->simulation().sleep(100ms);
+  EXPECT_TRUE(commits_within(3s)) << world_->describe();
+  EXPECT_EQ(count_lost(*world_), 0u);
+}
+
+TEST_F(Healing, OneOfTwoGoesOnWithoutAMemberThatStoresNothing) {
+  ASSERT_NO_FATAL_FAILURE(start(44, {.nodes = 2}));
+  world_->slow_replicas(1h);
+  world_->simulation().sleep(20s);
+  EXPECT_TRUE(keeps_committing(3s)) << world_->describe();
+  EXPECT_EQ(count_lost(*world_), 0u);
+}
+
+TEST_F(Healing, OnlyOneOfTwoSeparatedMembersGoesOn) {
+  for (std::uint64_t seed = 31; seed < 41; ++seed) {
+    ASSERT_NO_FATAL_FAILURE(start(seed, {.nodes = 2}));
+    world_->cut_link(0, 1);
+    world_->simulation().sleep(15s);
+    EXPECT_TRUE(commits_within(1s)) << world_->describe();
+    EXPECT_EQ(count_lost(*world_), 0u) << seed;
+    EXPECT_EQ(world_->violation(), "") << seed;
+  }
+}
+
+TEST_F(Healing, ThreeCandidatesVoteWhileOthersComeAndGo) {
+  constexpr std::size_t kNodes = 8;
+  ASSERT_NO_FATAL_FAILURE(
+      start(42, {.nodes = kNodes, .not_candidates = {7}, .not_started = {3, 4, 5, 6, 7}}));
+  std::mt19937 random(42);
+  for (int round = 0; round < 10; ++round) {
+    for (std::size_t node = 0; node < kNodes; ++node)
+      if (!world_->running(node)) world_->start(node);
+    world_->simulation().sleep(8s);
+    std::vector<std::size_t> order{0, 1, 2, 3, 4, 5, 6};
+    std::ranges::shuffle(order, random);
+    for (const std::size_t node : order | std::views::take(5)) {
+      world_->kill(node);
+      world_->simulation().sleep(7s);
+      ASSERT_TRUE(commits_within(1s)) << round << "\n" << world_->describe();
+      const std::vector<Member> members = world_->status(*world_->primary()).members;
+      EXPECT_EQ(members.size(), 3u);
+      EXPECT_FALSE(std::ranges::contains(members, world_->disk(7).id, &Member::id));
+    }
+  }
+  EXPECT_EQ(count_lost(*world_), 0u);
+}
+
+TEST_F(Healing, StoppingMemberGivesUpItsPlaceAndAHandoffMakesOne) {
+  ASSERT_NO_FATAL_FAILURE(start(43, {.nodes = 5, .not_started = {3, 4}}));
+  for (const std::size_t node : {3u, 4u}) world_->start(node);
+  world_->simulation().sleep(5s);
+  const auto retire = [&](std::size_t node) {
+    return on_node(*world_, old_, [&](MonotonicTime deadline) {
+      return world_->election(old_).retire(world_->disk(node).id, deadline);
+    });
+  };
+  for (const std::size_t node : {other(1), other(2)}) {
+    ASSERT_TRUE(retire(node));
+    world_->kill(node);
+  }
+  EXPECT_TRUE(keeps_committing(3s)) << world_->describe();
+  world_->start(other(1));
+  world_->simulation().sleep(5s);
+  ASSERT_TRUE(on_node(*world_, old_, [&](MonotonicTime deadline) {
+    return world_->election(old_).hand_over("node" + std::to_string(other(1)), deadline);
+  }));
+  EXPECT_TRUE(world_->wait(5s, [&] { return world_->primary() == other(1); })) << world_->describe();
+  EXPECT_TRUE(has_members(3));
+}
+
 TEST_F(Healing, GrowsAndShrinksWithoutAnElection) {
-  ASSERT_NO_FATAL_FAILURE(start(8, {.nodes = 5, .not_started = {1, 2, 3, 4}}));
-  for (const std::size_t node : {1u, 2u, 3u, 4u}) {
+  ASSERT_NO_FATAL_FAILURE(start(8, {.nodes = 3, .not_started = {1, 2}}));
+  for (const std::size_t node : {1u, 2u}) {
     world_->start(node);
     EXPECT_TRUE(keeps_committing(3s)) << world_->describe();
     EXPECT_EQ(world_->status(0).members.size(), node + 1);
   }
-  for (const std::size_t node : {4u, 3u, 2u, 1u}) {
+  for (const std::size_t node : {2u, 1u}) {
     const Result<void> removed = forget(*world_, 0, node);
     ASSERT_TRUE(removed) << removed.error().message;
     EXPECT_TRUE(keeps_committing(12s)) << world_->describe();
@@ -670,9 +756,9 @@ TEST_F(Healing, NextPrimaryAdmitsAForgottenNodeOnlyIfItHasRestarted) {
 
 TEST_F(Healing, PrimaryStepsDownIfItsNewMembersDieAtOnce) {
   ASSERT_NO_FATAL_FAILURE(start(25, {.clients = false, .not_started = {1, 2}}));
-  world_->start(1);
-  ASSERT_TRUE(has_members(2));
-  world_->kill(1);
+  for (const std::size_t node : {1u, 2u}) world_->start(node);
+  ASSERT_TRUE(has_members(3));
+  for (const std::size_t node : {1u, 2u}) world_->kill(node);
   EXPECT_TRUE(world_->wait(10s, [&] { return !world_->primary(); })) << world_->describe();
 }
 

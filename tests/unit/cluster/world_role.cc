@@ -178,6 +178,7 @@ std::vector<Member> World::Role::adopted_members() const {
                 std::min(history.size(), theirs == node.disk.databases.end() ? 0 : theirs->second.size());
     }
     members.push_back({node.disk.id, "node" + std::to_string(i), world_.url(i), behind < 30});
+    members.back().is_candidate = !world_.options_.not_candidates.contains(i);
   }
   return members;
 }
