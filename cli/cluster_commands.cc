@@ -1,4 +1,4 @@
-// The subcommands promote, follow, adopt, forget, sync-mode and run.
+// The subcommands promote, follow, adopt, forget, revoke, sync-mode and run.
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
@@ -36,6 +36,10 @@ struct AdoptArguments : NodeArguments {
 };
 struct ForgetArguments : NodeArguments {
   std::string node;
+};
+struct RevokeArguments : NodeArguments {
+  std::string host;
+  bool undo = false;
 };
 struct SyncModeArguments : NodeArguments {
   std::string mode;
@@ -189,6 +193,14 @@ Result<void> forget(const ForgetArguments& a) {
   return {};
 }
 
+Result<void> revoke(const RevokeArguments& a) {
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
+  TRY(expect_ok(client.post("/v1/revoke?host=" + net::percent_encode(a.host) + (a.undo ? "&undo=1" : ""))));
+  std::printf("the cluster %s every edge certificate for the host %s\n", a.undo ? "accepts" : "refuses",
+              a.host.c_str());
+  return {};
+}
+
 Result<void> set_sync_mode(const SyncModeArguments& a) {
   TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY(expect_ok(client.post("/v1/sync-mode?mode=" + net::percent_encode(a.mode))));
@@ -313,6 +325,12 @@ void add_cluster_commands(CLI::App& cluster, CLI::App& repair, const std::vector
   auto forgotten = with_node_options<ForgetArguments>(command);
   command->add_option("NODE", forgotten->node, "host name, URL or id of the node")->required();
   on_selected(command, forgotten, selected, forget);
+
+  command = cluster.add_subcommand("revoke", "Lock an edge replica out of the cluster");
+  auto revoked = with_node_options<RevokeArguments>(command);
+  command->add_option("HOST", revoked->host, "the host name in its certificate")->required();
+  command->add_flag("--undo", revoked->undo, "accept its certificates again");
+  on_selected(command, revoked, selected, revoke);
 
   command = cluster.add_subcommand("sync-mode", "Set how many nodes must store a commit before it succeeds");
   auto sync = with_node_options<SyncModeArguments>(command);

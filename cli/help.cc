@@ -72,6 +72,7 @@ constexpr std::string_view kExamples[] = {
     "sluice restore --in-place --timestamp 2026-12-24T10:00:00Z uploads",
     "sluice cluster promote node2",
     "sluice cluster forget node3",
+    "sluice cluster revoke edge1",
     "sluice cluster sync-mode quorum",
     "sluice cluster run --if-candidate --promote -- my-app migrate",
     "sluice db check --integrity app.db",

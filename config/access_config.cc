@@ -86,7 +86,7 @@ void finish_access(Config& config, std::vector<ConfigError>& errors) {
 std::optional<std::string> host_missing_from_certificate(const Config& config, const net::Credentials& own) {
   if (!own.tls || !config.is_candidate() || !net::is_https(config.advertise_url)) return std::nullopt;
   const auto advertised = net::parse_node_url(config.advertise_url);
-  if (advertised.has_error() || own.tls->names_host(advertised->host)) return std::nullopt;
+  if (advertised.has_error() || own.tls->certificate().names_host(advertised->host)) return std::nullopt;
   return advertised->host;
 }
 

@@ -451,8 +451,7 @@ const std::vector<ConfigKey>& node_keys() {
       {"sync", "--sync", "async|quorum|backup|N",
        "number of nodes, including the primary, that must have a commit on disk before it succeeds, and "
        "likewise a change of a name, owner or mode: async is 1, quorum is a majority (the default with a "
-       "lease store, except with --ephemeral); backup "
-       "waits for --backup instead of other nodes",
+       "lease store); backup waits for --backup instead of other nodes (the default with --ephemeral)",
        set_sync},
       {"sync-wait", "--sync-wait", "commit|response",
        "what waits for --sync: commit (default) is every commit; response is the commits that SQLite syncs "
@@ -581,8 +580,10 @@ std::vector<ConfigError> finish_config(Config& config) {
   if (config.lease.elects()) {
     finish_lease(config, errors);
     // A failover must lose no confirmed commit. Other nodes' disks are no help without lasting ones.
-    if (!config.is_sync_given && !config.ephemeral && !config.sync.rules().backup)
-      config.sync.mode.majority = true;
+    if (!config.is_sync_given && !config.volume) {
+      const bool uses_backup = config.ephemeral || config.sync.rules().backup;
+      config.sync.mode = parse_sync_mode(uses_backup ? "backup" : "quorum").value_or(SyncMode());
+    }
   } else if (config.candidate == false && !config.is_replica()) {
     // LiteFS's static lease: a replica's advertise-url is the primary's.
     config.primary_url = std::exchange(config.advertise_url, {});

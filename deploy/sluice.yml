@@ -36,7 +36,7 @@ proxy:                       # sends HTTP writes to the primary; set addr and ta
   # addr: ":8080"                    # for the application's clients
   # target: 127.0.0.1:8000           # the application
   # passthrough: ["/static/*"]       # paths that always go to the local application
-  # always-forward: ["/auth/*"]      # paths that write even with GET
+  # always-forward: ["/auth/*"]      # paths that must run only once, even with GET
   max-lag: 10s               # a replica that lags more forwards reads
   position-timeout: 1s       # a read waits this long for the client's last write, then is forwarded
   primary-redirect-timeout: 30s   # a write waits this long for a primary, then gets status 503
@@ -101,7 +101,7 @@ replica:
                                      # or commits through the primary (forward; set it on all nodes)
   write-wait: 15s            # with forward, how long a write waits for a handoff, an upgrade or an election
 
-sync: async                  # a commit waits for no other node (async), a majority (quorum), N nodes or the backup
+# sync: async                # a commit waits for nothing (async), a majority (quorum), N nodes or the backup; with elections, the default waits
 sync-wait: commit            # response: only the commits that SQLite syncs, and the proxy's responses, wait
 sync-timeout: 5s             # a commit or response fails if its wait makes no progress for this time
 sync-databases: ""           # per-database overrides: "cache/*=async,payments.db=3"

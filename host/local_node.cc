@@ -68,7 +68,8 @@ Result<std::string> local_url(const Config& config) {
     return "http://" + net::HostPort{first_address(address.host), address.port}.to_string();
   // A certificate from another authority may list only the advertised name.
   const auto secrets = Secrets::load(config.secrets);
-  if (secrets.has_value() && !secrets->own.tls->names_host(address.host) && !config.advertise_url.empty())
+  if (secrets.has_value() && !secrets->own.tls->certificate().names_host(address.host) &&
+      !config.advertise_url.empty())
     return config.advertise_url;
   return "https://" + address.to_string();
 }

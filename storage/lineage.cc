@@ -154,7 +154,7 @@ Result<Lineage> decode_lineage(ByteView encoded) {
     epoch.start = static_cast<EpochStart>(start_and_id >> 32);
     epoch.primary = NodeId(take());
     const std::uint64_t count = take();
-    if (start_and_id >> 32 > static_cast<std::uint64_t>(EpochStart::lossless_election)) return malformed;
+    if (start_and_id >> 32 > static_cast<std::uint64_t>(EpochStart::restoring_election)) return malformed;
     if (epoch.number <= lineage.number() || count > encoded.size() / kEncodedEndBytes) return malformed;
     for (std::uint64_t i = 0; i < count; ++i) {
       const LogKey key(take());

@@ -31,6 +31,7 @@ enum class EpochStart : std::uint8_t {
   static_lease,
   static_lease_on_copy,  ///< the data directory had been copied or restored
   lossless_election,  ///< every earlier write had waited for a quorum, and the winner has all successful ones
+  restoring_election,  ///< no node had data, and the winner has restored the backup
 };
 
 struct LineageEpoch {
@@ -43,7 +44,9 @@ struct LineageEpoch {
   /// the epoch before. Empty in the current epoch.
   LogEnds ends{};
 
-  bool is_elected() const { return start == EpochStart::election || start == EpochStart::lossless_election; }
+  bool is_elected() const {
+    return start != EpochStart::static_lease && start != EpochStart::static_lease_on_copy;
+  }
   bool is_same(const LineageEpoch& other) const { return number == other.number && id == other.id; }
   bool operator==(const LineageEpoch&) const = default;
 };

@@ -36,7 +36,7 @@ void adapt_to_machine(ManifestEntries& entries, const std::string& service_user,
     storage::Attributes attributes = attributes_of(top->second);
     for (const char* name :
          {storage::kApplicationAttribute, storage::kVersionAttribute, storage::kSettingsAttribute,
-          storage::kUndoAttribute, storage::kServiceUserAttribute}) {
+          storage::kUndoAttribute, storage::kRevokedAttribute, storage::kServiceUserAttribute}) {
       attributes.erase(name);
       if (now.contains(name)) attributes[name] = now[name];
     }

@@ -59,7 +59,12 @@ Result<void> Candidate::campaign() {
   TRY(ctx_.role.take_lineage(plan.lineage));
   if (plan.lineage.number() >= epoch_)
     return make_error(Errc::stale_epoch, fmt::format("a static primary has used epoch {} already", epoch_));
-  if (!rules.is_synchronous() && !rules.needs_only_backup()) TRY(outlast_vouch(vouch_ends, answers));
+  const Record& record = ctx_.membership.record();
+  if (!rules.is_synchronous() && rules.allows_failsafe(record.members.size())) {
+    // Only a member knows when the last vouch ends.
+    const bool is_outsider = rules.needs_only_backup() && record.excludes(ctx_.node_id());
+    TRY(outlast_vouch(is_outsider ? ctx_.after(options.vouch_term) : vouch_ends, answers));
+  }
   if (!plan.lacking.empty()) ctx_.publish(ElectionState::catching_up, epoch_);
   for (const Lacking& lacking : plan.lacking) TRY(fetch(lacking));
   const bool all_commits_wait =

@@ -88,6 +88,11 @@ class ElectionImpl final : public Election {
   }
 
   Result<Duration> vouch(const PrimaryInfo& primary, Duration term) override {
+    // Without the store, such a primary cannot commit. It must yield to a member that can.
+    if (const auto seen = ctx_.status.observation(); term > Duration::zero() && seen.known && !seen.primary &&
+                                                     ctx_.role.rules().needs_only_backup() &&
+                                                     !ctx_.status.is_store_failing())
+      return make_error(Errc::unavailable, "the store answers this node, and shows that the lease has ended");
     const bool had_vouch = ctx_.vouch.current().has_value();
     Result<Duration> granted = ctx_.vouch.grant(primary, term, ctx_.role.newest_epoch());
     if (!had_vouch && ctx_.vouch.current()) ctx_.jobs.notify();

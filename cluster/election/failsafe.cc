@@ -86,8 +86,8 @@ void Failsafe::run() {
     const MonotonicTime now = tasks_.clock().now();
     const std::optional<LeaseKeeper::Stored> lease = keeper_.stored();
     const bool leads = lease && lease->epoch == voters.epoch;
-    // If elections need only the backup, any node may lead, so no vouch would hold it back (decision 0043).
-    const bool is_late = leads && lease->expires - term / 2 < now && !role_.rules().needs_only_backup();
+    const std::size_t members = voters.lists.empty() ? 0 : voters.lists.front().size();
+    const bool is_late = leads && lease->expires - term / 2 < now && role_.rules().allows_failsafe(members);
     if (!is_late) is_failing = false;
     const MonotonicTime due = asked_at + (wants_confirmation ? kShortestInterval : term / 20);
     if (!leads || (!is_late && !wants_confirmation)) {

@@ -183,14 +183,16 @@ std::optional<MonotonicTime> Follower::schedule_candidacy() {
     const NodeId preferred = ctx_.membership.record().preferred;
     if (preferred != preferred_before && preferred != NodeId(0)) reset_timer();
   }
+  const Record& record = ctx_.membership.record();
+  const bool may_lead_as_outsider =
+      ctx_.forced() || ctx_.role.can_recover() || record.rules_for(ctx_.role.rules()).needs_only_backup();
+  if (record.excludes(ctx_.node_id()) && !may_lead_as_outsider) {
+    reset_timer();
+    return blocked(ElectionState::stale, kNotAMember);
+  }
   if (!acquire_at_) {
-    const Record& record = ctx_.membership.record();
     const bool preferred = record.preferred == ctx_.node_id() && ctx_.failures == 0;
     const Duration delay = preferred || ctx_.forced() ? Duration::zero() : candidacy_delay(record);
-    const bool may_lead_as_outsider =
-        ctx_.forced() || ctx_.role.can_recover() || record.rules_for(ctx_.role.rules()).needs_only_backup();
-    if (record.excludes(ctx_.node_id()) && !may_lead_as_outsider)
-      return blocked(ElectionState::stale, kNotAMember);
     acquire_at_ = preferred ? ctx_.now() : std::max(ctx_.after(delay), ctx_.retry_at);
     if (!preferred && !ctx_.forced()) acquire_at_ = std::max(*acquire_at_, ctx_.stands_back_until);
   }

@@ -298,7 +298,8 @@ void Leader::settle_members(std::optional<NodeId> successor) {
 void Leader::retire(NodeId node) {
   constexpr Duration kLongestStop = std::chrono::seconds(30);
   leaving_until_[node] = ctx_.after(kLongestStop);
-  if (record_loaded_ && !ctx_.status.is_store_failing()) settle_members(std::nullopt);
+  const bool is_member = ctx_.membership.record().find(node) != nullptr || has_id(next_members_, node);
+  if (is_member && record_loaded_ && !ctx_.status.is_store_failing()) settle_members(std::nullopt);
 }
 
 Result<void> Leader::begin_change(std::vector<Member> next) {

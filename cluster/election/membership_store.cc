@@ -64,11 +64,13 @@ Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers, co
   const bool first = updated.members.empty();
   updated.rules = first ? role.rules() : updated.rules | role.rules();
   updated.sync_mode = role.sync_mode();  // the store may have lost it
+  // Until now, a member that was gone for good has done no harm.
+  const bool begins_quorums = updated.rules.uses_quorum() && !record_.rules.uses_quorum();
   std::erase_if(updated.members, [&](const Member& member) {
     const auto is_its_answer = [&member](const Answer& answer) { return answer.promise.id == member.id; };
     const bool is_own_former_disk =
         record_.excludes(self_()) && is_same_address(member.url, answers.front().url());
-    const bool may_stay = plan.enough && !role.rules().ephemeral && !is_own_former_disk;
+    const bool may_stay = plan.enough && !role.rules().ephemeral && !begins_quorums && !is_own_former_disk;
     return !may_stay && std::ranges::none_of(answers, is_its_answer);
   });
   for (const Answer& answer : answers) {
@@ -86,6 +88,10 @@ Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers, co
                  false, answer.promise.adopted, answer.promise.counter};
   }
   for (Member& member : updated.members) member.in_sync = complete.contains(member.id);
+  // I7: either of two may lead alone, so each must have every confirmed commit. One that lags joins later.
+  const bool had_all = !first && plan.enough && record_.rules.goes_on_alone(record_.members.size());
+  if (!had_all && updated.rules.goes_on_alone(updated.members.size()))
+    std::erase_if(updated.members, [](const Member& member) { return !member.in_sync; });
   return write(updated);
 }
 

@@ -34,8 +34,8 @@ class MembershipStore {
   Result<void> claim(Epoch epoch, const std::string& url, NodeRole& role,
                      FunctionRef<Result<void>()> may_continue);
   /// Names the cluster and its primary, and marks exactly the complete members as in sync. If the plan has
-  /// too few answers, the node is ephemeral, or one of two goes on alone, removes the members that did not
-  /// answer. Must precede the first commit of the epoch.
+  /// too few answers, the node is ephemeral, or commits begin to need a quorum, removes the members that did
+  /// not answer. Must precede the first commit of the epoch.
   Result<void> begin_epoch(const std::vector<Answer>& answers, const CatchUpPlan& plan, const NodeRole& role);
   /// Replaces begin_epoch() after a restore from the backup. The other nodes join again once they have the
   /// data.

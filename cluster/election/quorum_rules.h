@@ -24,6 +24,10 @@ struct QuorumRules {
   /// True if the backup has all that a candidate needs, so that any node may lead, and no member has to
   /// answer.
   bool needs_only_backup() const { return ephemeral || (backup && !has_async && !uses_quorum()); }
+  /// False if the usual successor is no member, so that no vouch would hold it back (decision 0043).
+  bool allows_failsafe(std::size_t members) const {
+    return !needs_only_backup() || (!ephemeral && members > 1);
+  }
 
   /// Returns the weaker rules, which the commits under either operand satisfy.
   QuorumRules operator|(const QuorumRules& other) const {

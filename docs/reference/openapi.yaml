@@ -92,6 +92,15 @@ paths:
       x-role: member
       parameters: [{name: node, in: query, required: true, schema: *string}]
       responses: *ok
+  /v1/revoke:
+    post:
+      operationId: revokeEdge
+      summary: Locks an edge replica out
+      x-role: admin
+      parameters:
+        - {name: host, in: query, required: true, schema: *string}
+        - {name: undo, in: query, schema: *boolean, description: Accepts its certificates again}
+      responses: *ok
   /v1/sync-mode:
     post:
       operationId: setSyncMode

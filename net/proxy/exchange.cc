@@ -31,7 +31,8 @@ Exchange::Exchange(const Context& context, HttpConnection& client, const ProxyRe
 
 asio::awaitable<Exchange::Outcome> Exchange::run(bool may_repeat) {
   may_repeat_ = may_repeat;
-  if (!context_.router.redirects_writes() || destination_.tunnel_epoch || context_.node.is_leading())
+  const bool is_local_read = request_.kind == ProxyRequest::Kind::read && !destination_.tunnel_epoch;
+  if (!is_local_read || !context_.router.redirects_writes() || context_.node.is_leading())
     co_return co_await relay();
   refused_writes_ = context_.node.refused_writes();
   context_.write_routes.begin_request(*refused_writes_);

@@ -146,10 +146,12 @@ TlsSession TlsContext::new_session(int fd) const {
   return session;
 }
 
-bool TlsContext::names_host(const std::string& host) const {
-  X509* const own = SSL_CTX_get0_certificate(context_.get());
-  return own != nullptr && (X509_check_ip_asc(own, host.c_str(), 0) == 1 ||
-                            X509_check_host(own, host.data(), host.size(), 0, nullptr) == 1);
+bool Certificate::names_host(const std::string& host) const {
+  const auto* bytes = reinterpret_cast<const unsigned char*>(der.data());
+  const std::unique_ptr<X509, void (*)(X509*)> x509(d2i_X509(nullptr, &bytes, static_cast<long>(der.size())),
+                                                    X509_free);
+  return x509 != nullptr && (X509_check_ip_asc(x509.get(), host.c_str(), 0) == 1 ||
+                             X509_check_host(x509.get(), host.data(), host.size(), 0, nullptr) == 1);
 }
 
 TlsSession TlsContext::accept(int fd) const {

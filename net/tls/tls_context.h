@@ -28,6 +28,9 @@ struct Certificate {
   std::int64_t expires_ms = 0;    ///< since 1970-01-01 UTC
   std::string names{};            ///< the subject and the alternative names, encoded; a renewal keeps them
   std::string anchor{};           ///< of a peer's certificate; see trust_anchor()
+
+  /// True if it is valid for `host`, a DNS name or an IP address.
+  bool names_host(const std::string& host) const;
 };
 
 /// Immutable and thread-safe. A session keeps working after its context is destroyed.
@@ -40,8 +43,6 @@ class TlsContext {
   const Certificate& certificate() const { return certificate_; }
   /// Returns the error that a peer with the same authority would report for this context's certificate.
   Result<void> check_certificate() const;
-  /// True if this context's certificate is valid for `host`, a DNS name or an IP address.
-  bool names_host(const std::string& host) const;
   /// True if `anchor`, from trust_anchor(), is one of this context's authorities.
   bool trusts(const std::string& anchor) const { return authorities_.contains(anchor); }
 

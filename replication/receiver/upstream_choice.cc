@@ -24,6 +24,11 @@ void UpstreamChoice::learn(ClusterUrls urls) {
   std::erase_if(urls.members, is_unusable);
   if (is_unusable(urls.primary)) urls.primary.clear();
   if (urls.members.empty()) return;
+  // A member without a replacement is likely to return, perhaps while this replica is away.
+  constexpr std::size_t kUsualMembers = 3;
+  for (const std::string& former : known_.members)
+    if (urls.members.size() < kUsualMembers && !std::ranges::contains(urls.members, former))
+      urls.members.push_back(former);
   if (urls.primary == url_) tried_primary_ = url_;
   known_ = std::move(urls);
 }

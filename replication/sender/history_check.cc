@@ -29,6 +29,13 @@ bool may_rewind(const Lineage& own, const LineageEpoch& common, const Hello& hel
   return only_elections || last.primary == hello.node_id;
 }
 
+/// True if the replica's cluster has lost all disks, and has gone on from its backup.
+bool is_restored_since(const Lineage& own, const Lineage& replica) {
+  return own.cluster == replica.cluster && !own.epochs.empty() && !replica.is_static() &&
+         own.epochs.front().start == storage::EpochStart::restoring_election &&
+         own.epochs.front().number > replica.number();
+}
+
 /// True if the replica's manifest has changed since this node left `common`.
 bool lacks_metadata(const Lineage& own, const LineageEpoch& common, const HistoryCheck& replica) {
   if (&common == own.current()) return false;
@@ -71,7 +78,8 @@ Result<void> check_history(const storage::Store& store, const Hello& hello,
     return make_error(Errc::stale_epoch,
                       fmt::format("the replica follows epoch {}, but its upstream node is still in epoch {}",
                                   theirs.number(), own.number()));
-  if (common != nullptr && may_rewind(own, *common, hello, replica)) return {};
+  if (common != nullptr ? may_rewind(own, *common, hello, replica) : is_restored_since(own, theirs))
+    return {};
   const bool knows_epoch = common != nullptr && common->is_same(theirs.epochs.back());
   const bool has_ended_epoch = knows_epoch && common != own.current();
 

@@ -64,6 +64,10 @@ AccessControl::Decision AccessControl::decide(const net::ServerRequest& request,
   if (identifies_local_users()) decision = identify_local_user(request);
   if (!secrets_.files().empty()) decision = identify_by_secret(request, needed.is_between_nodes);
   const Grant* const grant = std::get_if<Grant>(&decision);
+  const auto& certificate = request.peer.certificate;
+  if (grant != nullptr && !grant->includes(AccessRole::member) && certificate.has_value() && *certificate &&
+      options_.is_revoked(**certificate))
+    return forbidden("`sluice cluster revoke` has revoked this certificate's host name");
   if (grant == nullptr || grant->includes(*needed.role)) return decision;
   return forbidden(fmt::format("this request needs the role {}, but the credential has the role {}",
                                to_string(*needed.role), to_string(grant->role)));

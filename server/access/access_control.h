@@ -11,6 +11,8 @@ struct AccessOptions {
   bool insecure = false;             ///< without secrets, every client is an administrator
   std::uint32_t own_user = 0;        ///< the daemon's user id
   std::vector<std::string> hosts{};  ///< this node's names, for the Host header; loopback is implied
+  /// Asked for each client certificate with a lesser role than member. Must not block.
+  std::function<bool(const net::Certificate&)> is_revoked = [](const net::Certificate&) { return false; };
 };
 
 /// The credential that an endpoint needs.

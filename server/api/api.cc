@@ -167,6 +167,7 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"POST", "/v1/leave", {member, true}, with_role, control, &Api::leave},
       {"POST", "/v1/promote", {member}, with_role, control, &Api::promote},  // replicas pass it on
       {"POST", "/v1/forget", {member}, with_role, control, &Api::forget},    // likewise
+      {"POST", "/v1/revoke", {admin}, by_primary, slow, &Api::revoke},
       {"POST", "/v1/sync-mode", {member}, with_role, control, &Api::sync_mode},
       {"POST", "/v1/halt", {member}, with_role, control, &Api::halt},
       {"DELETE", "/v1/halt", {member}, with_role, control, &Api::halt},
@@ -488,6 +489,11 @@ Api::Response Api::forget(const Call& call) {
   const std::string node = call.request.parameter("node");
   if (node.empty()) return make_error(Errc::invalid_argument, "expected parameter node=NODE");
   TRY(node_.election()->forget(node, flag(call.request, "passed-on")));
+  return ok_response();
+}
+
+Api::Response Api::revoke(const Call& call) {
+  TRY(node_.revoke_edge(call.request.parameter("host"), !flag(call.request, "undo")));
   return ok_response();
 }
 

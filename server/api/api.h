@@ -90,6 +90,10 @@ class ApiNode {
   /// Requests a hot restart into the installed executable, without blocking. Errc::unsupported without hot
   /// restart.
   virtual Result<void> upgrade() = 0;
+  /// See RevokedEdges::change().
+  virtual Result<void> revoke_edge(const std::string& /*host*/, bool /*is_revoked*/) {
+    return make_error(Errc::unsupported, "no mount");
+  }
   enum class StopPurpose { command, restore, restart };
   /// Stops the application until the next function is called. On the primary, that holds for the whole
   /// cluster and across restarts, unless the purpose is a restart. Blocks. Errc::unsupported if the node does
@@ -192,6 +196,7 @@ class Api final : public net::HttpHandler {
   Response promote(const Call& call);
   Response leave(const Call& call);
   Response forget(const Call& call);
+  Response revoke(const Call& call);
   Response sync_mode(const Call& call);
   Response follow(const Call& call);
   Response adopt(const Call& call);

@@ -1,5 +1,7 @@
 #include <signal.h>
 
+#include <thread>
+
 #include "net/url/url.h"
 #include "server/node/node_impl.h"
 #include "storage/tree/content/file_table.h"
@@ -7,10 +9,11 @@
 namespace sluice::server {
 namespace {
 
-AccessOptions access_options(const Config& config) {
+AccessOptions access_options(const Config& config, const RevokedEdges& revoked) {
   AccessOptions options{config.insecure, ::geteuid(), {machine_hostname(), config.hostname}};
   if (const auto advertised = net::parse_node_url(config.advertise_url))
     options.hosts.push_back(advertised->host);
+  options.is_revoked = [&revoked](const net::Certificate& one) { return revoked.includes(one); };
   return options;
 }
 
@@ -37,10 +40,29 @@ NodeImpl::NodeImpl(Config config, std::unique_ptr<SecretStore> secrets, Descript
                    UniqueFd runner)
     : config_(std::move(config)),
       secrets_(std::move(secrets)),
-      access_(*secrets_, access_options(config_)),
+      access_(*secrets_, access_options(config_, revoked_)),
       descriptors_(descriptors),
       runner_socket_(std::move(runner)),
       kind_(fuse::Mount::is_hot_restart(descriptors) ? StartKind::hot_restart : StartKind::cold) {}
+
+Result<void> NodeImpl::revoke_edge(const std::string& host, bool is_revoked) {
+  const std::shared_ptr<PrimaryRole> primary = roles_->primary();
+  if (primary == nullptr) return make_error(Errc::read_only, "this node is not the primary");
+  if (!secrets_->files().requires_tls())
+    return make_error(Errc::unsupported,
+                      "this node needs no certificates; remove the edge's token from the access file");
+  TRY(revoked_.change(primary->capture(), host, is_revoked));
+  const MonotonicTime deadline = deadline_in(std::chrono::seconds(5));
+  while (is_revoked &&
+         std::ranges::contains(primary->replicas(), host, &replication::ReplicaStatus::hostname)) {
+    if (monotonic_now() > deadline)
+      return make_error(Errc::busy, host +
+                                        " is still connected, because its certificate has another host name, "
+                                        "or it has a member's rights");
+    std::this_thread::sleep_for(std::chrono::milliseconds(20));
+  }
+  return {};
+}
 
 void NodeImpl::role_changed(const std::shared_ptr<ServingRole>& role) {
   if (role->role() == Role::primary) {

@@ -13,6 +13,7 @@
 #include "fuse/mount/change_notifier.h"
 #include "fuse/mount/mount.h"
 #include "fuse/orphans/orphan_fence.h"
+#include "server/access/revoked_edges.h"
 #include "server/api/api.h"
 #include "server/backup/application_record.h"
 #include "server/backup/node_backup.h"
@@ -79,6 +80,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
     scrubber_.record(name, report);
   }
   net::Credentials credentials() const override { return secrets_->credentials(); }
+  Result<void> revoke_edge(const std::string& host, bool is_revoked) override;
   Result<void> upgrade() override;
   Result<void> stop_application_manually(StopPurpose purpose) override;
   Result<bool> start_application_manually(StopPurpose ended) override;
@@ -173,6 +175,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   const Config config_;
   SyncSettings sync_{config_.sync};
   const std::unique_ptr<SecretStore> secrets_;
+  RevokedEdges revoked_;
   const AccessControl access_;
   DescriptorStore* const descriptors_;
   UniqueFd runner_socket_;  // until application_ exists

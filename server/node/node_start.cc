@@ -345,6 +345,8 @@ void NodeImpl::observe_store() {
   observer_.subscribe({[this](const std::string&) { stamper_.changed(); }, [this] { stamper_.changed(); }});
   observer_.subscribe(
       {[this](const std::string& name) { backup_->changed(name); }, [this] { backup_->manifest_changed(); }});
+  revoked_.start(*store_, [this] { http_->recheck_access(); });
+  observer_.subscribe({[](const std::string&) {}, [this] { revoked_.manifest_changed(); }});
   store_->set_observer(&observer_);
   store_->manifest().set_listener([this] { observer_.on_manifest_changed(); });
 }

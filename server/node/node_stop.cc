@@ -136,6 +136,7 @@ Result<void> NodeImpl::stop() {
                     "the backup lacks the last changes, because this node has lost its lease before it could "
                     "upload them; keep its data directory"));
   secrets_->on_reload([] {});
+  revoked_.stop();
   if (http_) http_->stop();
   if (probe_) probe_->stop();
   if (application_) application_->stop();

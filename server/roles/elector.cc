@@ -645,7 +645,9 @@ bool Elector::can_recover() const {
 }
 
 Result<void> Elector::recover_from_backup(MonotonicTime deadline) {
-  return parts_.backup->recover(&roles_.access(), deadline);
+  TRY(parts_.backup->recover(&roles_.access(), deadline));
+  has_restored_ = !parts_.store.manifest().empty();  // the backup may be empty
+  return {};
 }
 
 Result<bool> Elector::catch_up_from_backup(cluster::BackupCatchUp wanted,
@@ -695,8 +697,11 @@ Result<void> Elector::lead(Epoch epoch) {
   const bool is_lossless = won.has_all_commits && parts_.sync.policy().holds_commits();
   const bool may_overlap = rules().is_synchronous() && epoch > Epoch(1) && !won.follows_handoff;
   application_may_start_at_ = may_overlap ? deadline_in(successor_delay(parts_.config.lease)) : kLongAgo;
+  const EpochStart start = std::exchange(has_restored_, false) ? EpochStart::restoring_election
+                           : is_lossless                       ? EpochStart::lossless_election
+                                                               : EpochStart::election;
   return roles_.lead(epoch, won.last_resort ? storage::Incomplete::withhold : storage::Incomplete::refuse,
-                     is_lossless ? EpochStart::lossless_election : EpochStart::election);
+                     start);
 }
 
 }  // namespace sluice::server

@@ -160,6 +160,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   VolumeFiles volume_files_{parts_.store};
   std::atomic<bool> has_withdrawn_{false};
   std::atomic<bool> has_resigned_{false};
+  bool has_restored_ = false;  ///< since it last led; election thread only
   Mutex leaving_mutex_{"Elector.leaving"};
   std::map<NodeId, MonotonicTime> leaving_until_ GUARDED_BY(leaving_mutex_);  ///< see release_member()
   mutable Mutex voters_mutex_{"Elector.voters"};

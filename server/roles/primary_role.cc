@@ -106,6 +106,13 @@ void PrimaryRole::release_mount() {
   capture_->release_mount();
 }
 
+bool PrimaryRole::is_voter(const replication::ReplicaStatus& replica) const {
+  if (!replica.is_member || parts_.membership == nullptr) return replica.is_member;
+  const auto lists = parts_.membership->voters();
+  return std::ranges::any_of(*lists,
+                             [&](const auto& list) { return std::ranges::contains(list, replica.node_id); });
+}
+
 Result<void> PrimaryRole::recover() {
   parts_.store_observer.set_publisher(publisher_);
   TRY(capture_->recover());

@@ -37,6 +37,8 @@ class PrimaryRole final : public ServingRole {
   PrimaryForwarding& forwarding() { return *forwarding_; }
   const replication::Publisher& publisher() const { return *publisher_; }
   Epoch epoch() const { return epoch_; }
+  /// True if the next election asks that replica. With a static lease, the operator may choose any member.
+  bool is_voter(const replication::ReplicaStatus& replica) const;
   bool has_asynchronous_commits() const { return sync_.rules().has_async; }
   /// With `sync: backup`, the quorum in which the backup stores count. Otherwise nullptr.
   std::shared_ptr<replication::Quorum> backup_quorum() const {

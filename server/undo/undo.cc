@@ -39,7 +39,7 @@ Result<void> record_point(PrimaryRole& role, const std::optional<std::string>& p
 std::vector<std::string> members_behind(const PrimaryRole& role, MonotonicTime time) {
   std::vector<std::string> behind;
   for (const replication::ReplicaStatus& replica : role.replicas()) {
-    if (!replica.is_member || replica.adopted != role.epoch()) continue;
+    if (!role.is_voter(replica) || replica.adopted != role.epoch()) continue;
     if (replica.confirmed >= time) return {};
     behind.push_back(replica.hostname);
   }

@@ -234,7 +234,7 @@ class Node:
         if self.primary_url:
             command += ["--primary-url", self.primary_url]
         # The tests of elections name each mode that waits.
-        if "--lease" in self.extra and not {"--sync", "--ephemeral"} & set(self.extra) and not self.has_default_sync:
+        if {"--lease", "--ephemeral"} & set(self.extra) and "--sync" not in self.extra and not self.has_default_sync:
             command += ["--sync", "async"]
         command += self.owner_flags() + self.extra + [self.mount] + (["--", *self.command] if self.command else [])
         with open(self.log_path, "ab") as log:
@@ -285,6 +285,9 @@ class Node:
     def await_refusal(self, text):
         """Waits until the node says that it is not ready because of `text`."""
         wait_until(lambda: text in self.get("/v1/ready")[1].decode(), 30, self.log_tail)
+
+    def await_log(self, text):
+        wait_until(lambda: text in self.log_tail(), 30, self.log_tail)
 
     @contextlib.contextmanager
     def frozen(self):

@@ -45,7 +45,7 @@ std::optional<Attributes> decode_attributes(std::string_view text) {
 
 bool is_client_attribute(std::string_view name) {
   return is_replicated(name) && name != kApplicationAttribute && name != kVersionAttribute &&
-         name != kSettingsAttribute && name != kUndoAttribute;
+         name != kSettingsAttribute && name != kUndoAttribute && name != kRevokedAttribute;
 }
 
 Attributes client_attributes(std::string_view encoded) {

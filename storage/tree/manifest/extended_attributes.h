@@ -31,7 +31,9 @@ inline constexpr const char* kVersionAttribute = "user.sluice-version";
 inline constexpr const char* kSettingsAttribute = "user.sluice-settings";
 /// And one while the data has only a part of an undo: the time or the name of the point that it returns to.
 inline constexpr const char* kUndoAttribute = "user.sluice-undo";
-/// Sets or removes one of these four. Errc::unsupported if the file system has no extended attributes.
+/// And the host names of the revoked edge replicas, separated by spaces.
+inline constexpr const char* kRevokedAttribute = "user.sluice-revoked";
+/// Sets or removes one of these five. Errc::unsupported if the file system has no extended attributes.
 Result<void> write_root_attribute(const confined::Path& root, const char* name,
                                   const std::optional<std::string>& value);
 /// On the root directory: "UID:GID" of the application's service (process/service_user.h). Only root may

@@ -1,14 +1,20 @@
 """Replicas that run an application far from their cluster."""
 
 import concurrent.futures
+import contextlib
+import os
 import pathlib
+import random
+import shutil
 import sqlite3
+import threading
 import time
 
 from backup_case import execute
 from cases import BINARY, connect, count, settled_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from durability_test import RESPONSE, WEBSOCKET, insert
+from nodes import Node, as_root, tls_flags
 from proxy import Proxy
 from proxy_test import ProxiedNode, ProxyCase, cookie_of
 
@@ -62,6 +68,10 @@ class Writes(ProxyCase):
             self.read_until(self.raw(node, WEBSOCKET), b"hello")
         self.assertEqual([self.requests_of(node).count("GET /websocket") for node in (primary, replica, listing)], [1, 0, 1])
 
+    def test_passthrough_is_never_repeated(self):
+        _, replica = self.pair_with_row("--proxy-passthrough", "/visit")
+        self.assertEqual(self.get(replica, "/visit"), ("replica", 1))
+
     def test_write_outside_a_request_fails_and_is_reported(self):
         _, replica = self.pair_with_row()
         self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O error", execute, replica.path("app.db"), "DELETE FROM t")
@@ -100,7 +110,7 @@ class Writes(ProxyCase):
 
 class Cluster(ProxyCase):
     def test_replica_follows_the_cluster_and_serves_without_it(self):
-        first, second = self.elected_pair(node_class=ProxiedNode)
+        first, second = self.elected_pair(["--sync", "quorum"], node_class=ProxiedNode)
         for member in first, second:
             self.start_app(member)
         edge = self.proxied("edge", second.url)
@@ -113,12 +123,13 @@ class Cluster(ProxyCase):
         first.start()
         first.wait_ready()
         edge.stop()
+        second.wait_members(2)
         second.stop()  # the only node that its setting names
         first.wait_primary()
         edge.start()
         self.assertEqual(self.send(edge, "GET", "/rows", cookie_of(self.send(edge, "POST", "/rows"))).json["rows"], 3)
 
-        wait_until(lambda: self.send(edge, "GET", "/rows").json["rows"] == 3, 30, edge.log_tail)
+        settled_position(first, edge, "app.db")
         edge.stop()
         first.stop()
         edge.command = ["sh", "-c", 'echo started; exec sleep 600']
@@ -144,21 +155,48 @@ class Cluster(ProxyCase):
         settled_position(primary, edge, "app.db")
         self.assertEqual(self.send(edge, "GET", "/rows").json["rows"], 2)
 
+    def test_revoked_edge_is_cut_off_until_that_is_undone(self):
+        tls = self.root + "/tls"
+        self.sluice("cluster", "cert", tls, "127.0.0.1")
+        nodes = [Node(BINARY, self.root, "primary")]
+        for name in "edge1", "edge2":
+            self.sluice("cluster", "cert", tls, name, "127.0.0.1", "--role", "replica", "--name", name)
+            nodes.append(Node(BINARY, self.root, name, f"https://127.0.0.1:{nodes[0].port}", ["--hostname", name]))
+        for node, name in zip(nodes, ("node", "edge1", "edge2"), strict=True):
+            self.addCleanup(node.close)
+            node.use_tls(tls, name)
+            node.start()
+            node.wait_ready()
+        primary, revoked, other = nodes
+        command = ["cluster", "revoke", "--url", primary.url, *tls_flags(tls)]
+        execute(primary.path("app.db"), "PRAGMA journal_mode=wal; CREATE TABLE t(x)")
+        settled_position(primary, revoked, "app.db")
+        self.assertIn("host name", self.sluice(*command, "edge 1", code=1)[1])
+        self.sluice(*command, "edge1")
+        primary.stop()
+        primary.start()
+        execute(primary.path("app.db"), "INSERT INTO t VALUES(1)")
+        settled_position(primary, other, "app.db")
+        revoked.await_refusal("has revoked")
+        self.assertEqual((count(revoked.path("app.db")), os.listxattr(primary.mount)), (0, []))
+        self.assertIn("these are: edge1", self.sluice(*command, "edge2", "--undo", code=1)[1])
+        self.sluice(*command, "edge1", "--undo")
+        settled_position(primary, revoked, "app.db")
+
 
 class Voters(ProxyCase):
-    def machines(self, number):
+    def machines(self, number, extra=(), has_default_sync=True):
         network = Loopback(number)
         store = Etcd(network, self.root)
         self.addCleanup(store.kill)
         store.start()
-        nodes = [ClusterNode(BINARY, self.root, network, store, index) for index in range(number)]
+        nodes = [ClusterNode(BINARY, self.root, network, store, index, extra) for index in range(number)]
         for node in nodes:
-            node.has_default_sync = True
+            node.has_default_sync = has_default_sync
             self.addCleanup(node.close)
         nodes[0].start()
         nodes[0].wait_primary()
         execute(nodes[0].path("app.db"), "PRAGMA journal_mode=wal; CREATE TABLE t(x)")
-        self.assertEqual(nodes[0].status()["sync"]["mode"], "quorum")
         return nodes
 
     def test_machines_stop_in_quick_succession(self):
@@ -198,10 +236,122 @@ class Voters(ProxyCase):
         execute(first.path("app.db"), "INSERT INTO t VALUES(1)")
         for node in second, first:
             node.kill()
-        for segment in pathlib.Path(second.data, "log", "app.db").glob("*.seg"):
+        with as_root():
+            [segment] = pathlib.Path(second.data, "log", "app.db").glob("*.seg")
             segment.write_bytes(b"x" * segment.stat().st_size)
         second.start()
-        wait_until(lambda: "this node lacks app.db" in second.log_tail(), 30, second.log_tail)
+        second.await_log("this node lacks app.db")
         first.start()
         execute(first.path("app.db"), "INSERT INTO t VALUES(1)")
         self.assertEqual(count(first.path("app.db")), 2)
+
+    def test_asynchronous_cluster_with_dead_members_starts_with_the_default(self):
+        first, *others = self.machines(3, has_default_sync=False)
+        for node in others:
+            node.start()
+        first.wait_members(3)
+        for node in *others, first:
+            node.kill()
+        first.has_default_sync = True
+        first.start()
+        first.wait_primary()
+        execute(first.path("app.db"), "INSERT INTO t VALUES(1)")
+        self.assertEqual(first.status()["sync"]["mode"], "quorum")
+
+    def test_edge_rejoins_a_restored_cluster_and_keeps_its_later_commits(self):
+        bucket = self.root + "/bucket"
+        [member] = self.machines(1, ["--backup", "file://" + bucket])
+        edge = self.node("edge", extra=["--insecure", "--primary-url", member.url])
+        execute(member.path("app.db"), "INSERT INTO t VALUES(1)")
+        member.stop()
+        with as_root():
+            shutil.copytree(bucket, bucket + ".old")
+        member.start()
+        member.wait_primary()
+        execute(member.path("app.db"), "INSERT INTO t VALUES(2), (3)")
+        settled_position(member, edge, "app.db")
+        member.stop()
+        member.erase_data()
+        with as_root():
+            shutil.rmtree(bucket)
+            os.rename(bucket + ".old", bucket)
+        member.start()
+        member.wait_primary()
+        execute(member.path("app.db"), "INSERT INTO t VALUES(4)")
+        settled_position(member, edge, "app.db")
+        self.assertEqual(count(edge.path("app.db")), 2)
+        [report] = ClusterNode.diverged(edge, "app.db")
+        ClusterNode.export_diverged(edge, "app.db", report, self.root + "/saved.db")
+        with as_root():
+            self.assertEqual(count(self.root + "/saved.db"), 3)
+
+    def test_edge_keeps_its_data_if_the_cluster_starts_again_without_any(self):
+        bucket = self.root + "/bucket"
+        [member] = self.machines(1, ["--backup", "file://" + bucket])
+        edge = self.node("edge", extra=["--insecure", "--primary-url", member.url])
+        execute(member.path("app.db"), "INSERT INTO t VALUES(1)")
+        settled_position(member, edge, "app.db")
+        member.stop()
+        member.erase_data()
+        with as_root():
+            shutil.rmtree(bucket)
+        member.start()
+        member.wait_primary()
+        edge.await_log("This replica keeps its data")
+        self.assertEqual(count(edge.path("app.db")), 1)
+
+    def test_machines_come_and_go_under_traffic(self):
+        self.grow_and_shrink(most=6, rounds=2)
+
+    def grow_and_shrink(self, most, rounds):
+        """Returns the seconds that each confirmed write took, and the number of failed ones."""
+        nodes, chance = self.machines(most), random.Random(most)
+        running, using, done = [nodes[0]], threading.Lock(), threading.Event()
+        confirmed = {}
+
+        def write():
+            for number in range(10**6):
+                if done.wait(0.02):
+                    return number - len(confirmed)
+                with using, contextlib.suppress(sqlite3.OperationalError):
+                    began = time.monotonic()
+                    execute(running[number % len(running)].path("app.db"), f"INSERT INTO t VALUES({number})")
+                    confirmed[number] = time.monotonic() - began
+            return None
+
+        def await_members():
+            """A further power cut is safe only once the last one's place is filled."""
+            def are_running():
+                status = next((node.status() for node in running if node.is_primary()), None)
+                members = {one["hostname"] for one in status["election"]["members"] if one["in_sync"]} if status else set()
+                return len(members & {node.name for node in running}) == 3
+            wait_until(are_running, 60, running[0].log_tail)
+
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            writer = pool.submit(write)
+            try:
+                for _ in range(rounds):
+                    for node in chance.sample(nodes, most):
+                        if node not in running:
+                            node.start()
+                            node.wait_ready()
+                            running.append(node)
+                    await_members()
+                    for node in chance.sample(nodes, most - 3):
+                        with using:
+                            running.remove(node)
+                        if chance.random() < 0.5:
+                            node.stop()
+                        else:
+                            node.kill()
+                            await_members()
+                        if chance.random() < 0.5:
+                            node.erase_data()
+            finally:
+                done.set()
+        await_members()
+        primary = next(node for node in running if node.is_primary())
+        with contextlib.closing(connect(primary.path("app.db"))) as db:
+            self.assertEqual(confirmed.keys() - {x for [x] in db.execute("SELECT x FROM t")}, set())
+        self.assertGreater(len(confirmed), 0)
+        return list(confirmed.values()), writer.result()

@@ -517,6 +517,23 @@ class TwoMachines(BucketCase):
         first.kill()
         self.assertEqual(dump(self.await_lead(second).path("app.db")), content)
 
+    def test_primary_keeps_its_role_without_the_bucket_while_the_other_vouches(self):
+        add_rows(self.first.path("app.db"))
+        epoch = self.first.status()["epoch"]
+        for node in self.first, self.second:
+            node.link.cut()
+        time.sleep(2 * 3 * PATIENCE)  # two lease times
+        self.assertTrue(self.leads(self.first))
+        for node in self.first, self.second:
+            node.link.heal()
+        add_rows(self.first.path("app.db"))
+        self.assertEqual(self.first.status()["epoch"], epoch)
+
+    def test_primary_that_alone_loses_the_bucket_is_replaced(self):
+        content = add_rows(self.first.path("app.db"))
+        self.first.link.cut()
+        self.assertEqual(dump(self.await_lead(self.second).path("app.db")), content)
+
     def test_candidate_does_not_lead_without_the_backup(self):
         first, second = self.first, self.second
         add_rows(first.path("app.db"))

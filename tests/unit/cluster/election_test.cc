@@ -380,7 +380,7 @@ class Healing : public ::testing::Test {
   void start(std::uint64_t seed, WorldOptions options) {
     options.lease_time = 10s;
     const std::size_t started = options.nodes - options.not_started.size();
-    world_.emplace(seed, std::move(options));
+    world_ = std::make_unique<World>(seed, std::move(options));
     ASSERT_TRUE(world_->wait_for_primary()) << world_->describe();
     world_->simulation().sleep(6s);
     old_ = *world_->primary();
@@ -406,7 +406,7 @@ class Healing : public ::testing::Test {
   }
   std::size_t other(std::size_t distance) const { return (old_ + distance) % 3; }
 
-  std::optional<World> world_;
+  std::unique_ptr<World> world_;
   std::size_t old_ = 0;
   Epoch epoch_;
 };
@@ -625,7 +625,7 @@ TEST_F(Healing, ThreeCandidatesVoteWhileOthersComeAndGo) {
   constexpr std::size_t kNodes = 8;
   ASSERT_NO_FATAL_FAILURE(
       start(42, {.nodes = kNodes, .not_candidates = {7}, .not_started = {3, 4, 5, 6, 7}}));
-  std::mt19937 random(42);
+  std::mt19937_64 random(world_->simulation().random(1000));
   for (int round = 0; round < 10; ++round) {
     for (std::size_t node = 0; node < kNodes; ++node)
       if (!world_->running(node)) world_->start(node);
@@ -636,7 +636,7 @@ TEST_F(Healing, ThreeCandidatesVoteWhileOthersComeAndGo) {
       world_->kill(node);
       world_->simulation().sleep(7s);
       ASSERT_TRUE(commits_within(1s)) << round << "\n" << world_->describe();
-      const std::vector<Member> members = world_->status(*world_->primary()).members;
+      const std::vector<Member> members = world_->status(world_->primary().value_or(0)).members;
       EXPECT_EQ(members.size(), 3u);
       EXPECT_FALSE(std::ranges::contains(members, world_->disk(7).id, &Member::id));
     }

@@ -281,6 +281,17 @@ TEST(FinishConfig, OnlyANodeThatCanBeElectedKeepsConnectionsWritable) {
   }
 }
 
+TEST(FinishConfig, CommitsWaitByDefaultWithElections) {
+  for (const auto& [settings, mode] : {std::pair{"lease: {type: etcd}", "quorum"},
+                                       {"lease: {type: etcd}\nsync: async", "async"},
+                                       {"ephemeral: true\nbackup: {url: 's3://bucket/app'}", "backup"},
+                                       {"backup: {url: 's3://bucket/app'}", "async"}}) {
+    Config c = load_ok(std::string("fuse: {dir: /m}\ndata: {dir: /d}\n") + settings);
+    EXPECT_THAT(finish_config(c), IsEmpty());
+    EXPECT_TRUE(c.sync.mode == parse_sync_mode(mode)) << settings;
+  }
+}
+
 TEST(FinishConfig, AcceptsTheProxySection) {
   Config c = load_ok(
       "fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: consul, consul: {url: 'http://c:8500', key: k}}\n"
