@@ -373,8 +373,8 @@ class Response(StaticCase):
 
 
 class Elected(HeldCase):
-    def held_pair(self, extra=()):
-        nodes = self.elected_pair(["--sync", "quorum", *RESPONSE, *extra], node_class=ProxiedNode)
+    def held_pair(self, extra=(), sync="quorum"):
+        nodes = self.elected_pair(["--sync", sync, *RESPONSE, *extra], node_class=ProxiedNode)
         nodes[0].wait_members(2)
         for node in nodes:
             self.start_app(node)
@@ -416,7 +416,7 @@ class Elected(HeldCase):
 
     def test_read_of_a_discarded_commit_is_repeated(self):
         """The application counts the rows before a failover, and responds after its node has recovered."""
-        primary, replica = self.held_pair(WITHOUT_HOT_RESTART)
+        primary, replica = self.held_pair(WITHOUT_HOT_RESTART, sync="2")
         replica.stop()
         insert(primary)
         trigger = os.path.join(self.root, "trigger")
@@ -429,7 +429,7 @@ class Elected(HeldCase):
         self.assertEqual(response.result(60).json["rows"], 1)
 
     def test_reader_that_keeps_a_discarded_commit_in_place_stops_local_reads(self):
-        primary, replica = self.held_pair(WITHOUT_HOT_RESTART)
+        primary, replica = self.held_pair(WITHOUT_HOT_RESTART, sync="2")
         add_rows(primary.path("journal.db"), 1, journal_mode="delete")
         self.send(primary, "GET", "/")
         replica.stop()

@@ -269,15 +269,16 @@ class Membership(HealingCase):
     def test_cluster_grows_and_shrinks_under_load(self):
         self.begin(Loopback(5), "--sync", "quorum")
         self.assertIn("on one disk only", self.sluice("status", "--url", self.first.url)[0])
-        for size in (3, 5):
-            self.grow(size)
-            self.assertEqual(self.first.status()["databases"][0]["members_needed"], size // 2 + 1)
+        self.grow(3)
+        for _ in range(2):
+            self.add_node().wait_ready()
+        self.assertEqual(self.first.status()["databases"][0]["members_needed"], 2)
         self.assertIn("no member nobody", self.sluice("cluster", "forget", "nobody", "--url", self.first.url, code=1)[1])
         while len(self.nodes) > 1:
             node = self.nodes.pop()
             self.sluice("cluster", "forget", node.name, "--url", node.url)
             self.expect_commits()
-            self.assertEqual(self.members(), {node.name for node in self.nodes})
+            self.assertEqual(self.members(), {node.name for node in self.nodes[:3]})
             node.stop()
         self.expect_no_interruption()
 

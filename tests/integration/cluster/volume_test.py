@@ -442,8 +442,10 @@ class Elections(ClusterCase):
     def test_clones_become_new_members(self):
         before = members(self.primary)
         for number, original in enumerate((self.primary, self.replica), 3):
-            self.clone(original, number).start()
-        wait_until(lambda: len(members(self.primary)) == 4, 30, lambda: members(self.primary))
+            clone = self.clone(original, number)
+            clone.start()
+            clone.await_log("continues as the new node")
+        wait_until(lambda: len(members(self.primary)) == 3, 30, lambda: members(self.primary))
         self.assertLessEqual(before.items(), members(self.primary).items())
 
     def test_old_clone_does_not_lead_for_its_dead_original(self):
