@@ -299,7 +299,27 @@ void Leader::retire(NodeId node) {
   constexpr Duration kLongestStop = std::chrono::seconds(30);
   leaving_until_[node] = ctx_.after(kLongestStop);
   const bool is_member = ctx_.membership.record().find(node) != nullptr || has_id(next_members_, node);
-  if (is_member && record_loaded_ && !ctx_.status.is_store_failing()) settle_members(std::nullopt);
+  if (!is_member || !record_loaded_ || ctx_.status.is_store_failing()) return;
+  const MonotonicTime deadline = ctx_.after(ctx_.options.away_timeout);
+  const std::unique_ptr<Wakeup> timer = ctx_.tasks.make_wakeup();
+  while (expects_spare() && has_lease() && ctx_.now() < deadline)
+    timer->wait_until(ctx_.after(kChangeInterval / 5));
+  settle_members(std::nullopt);
+}
+
+// True if no candidate could take a member's place yet, but one soon may, as just after a handoff.
+bool Leader::expects_spare() const {
+  const std::vector<Member> adopted = ctx_.role.adopted_members();
+  bool is_coming =
+      ctx_.role.connected_members() > adopted.size() || ctx_.now() < began_ + kRecordInterval / 2;
+  for (const Member& node : adopted) {
+    if (!node.is_candidate || ctx_.membership.record().find(node.id) != nullptr ||
+        leaving_until_.contains(node.id))
+      continue;
+    if (node.in_sync) return false;
+    is_coming = true;
+  }
+  return is_coming;
 }
 
 Result<void> Leader::begin_change(std::vector<Member> next) {

@@ -63,6 +63,7 @@ class Leader {
   void update_record();
   void await_unrecorded_members();
   void settle_members(std::optional<NodeId> successor);
+  bool expects_spare() const;
   std::vector<Member> connected_voters() const;
   std::vector<Member> wanted_members(const std::vector<Member>& connected);
   Result<void> write_record(const Record& record);

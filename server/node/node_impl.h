@@ -160,6 +160,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   bool has_only_copy_of_changes() const;
   void await_lease_for_last_uploads();
   void stop_application();
+  void give_up_membership();
   std::optional<ApplicationStatus::State> cluster_stop() const;
   /// The file that records a stop on a follower, or without extended attributes. Version 0.2 may have left
   /// one.

@@ -57,6 +57,14 @@ void NodeImpl::stop_application() {
   if (elector_) elector_->announce_stop();
 }
 
+void NodeImpl::give_up_membership() {
+  if (roles_->is_leading() && elector_->can_spare_this_member()) {
+    elector_->withdraw();
+    hand_over();
+  }
+  elector_->announce_stop();
+}
+
 // Without the proxy, the application may still have writes to make while it stops.
 void NodeImpl::drain() {
   if (!proxy_) return;
@@ -120,7 +128,7 @@ Result<void> NodeImpl::stop() {
   if (has_started_ && config_.run_on == RunOn::primary)
     stop_application();
   else if (has_started_ && elector_)
-    elector_->announce_stop();
+    give_up_membership();
   if (record_)
     ignore_error(record_->save_settings(ApplicationRecord::Upload::if_changed), "the next start does it");
   stopping_ = true;

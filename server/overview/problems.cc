@@ -253,7 +253,8 @@ void add_application_problems(ProblemList& list, const ApplicationStatus& applic
   if (status.proxy && status.proxy->has_stray_writes)
     list.add(Kind::application, Severity::warning,
              "a program has tried to write on this replica outside a request, and has got an error",
-             "run background jobs and migrations on a node that can be the primary");
+             "run background jobs and migrations on a node that can be the primary, and list the paths that "
+             "write after their response in proxy.always-forward");
   const bool is_empty = status.databases.empty() && status.files == 0 && status.pending_databases == 0;
   if (is_empty && application.up_for > kTimeForFirstFile && status.role == storage::Role::primary)
     list.add(Kind::no_data, Severity::warning,
