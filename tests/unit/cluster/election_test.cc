@@ -380,6 +380,7 @@ class Healing : public ::testing::Test {
   void start(std::uint64_t seed, WorldOptions options) {
     options.lease_time = 10s;
     const std::size_t started = options.nodes - options.not_started.size();
+    world_.reset();  // a thread can be in only one simulation
     world_ = std::make_unique<World>(seed, std::move(options));
     ASSERT_TRUE(world_->wait_for_primary()) << world_->describe();
     world_->simulation().sleep(6s);
