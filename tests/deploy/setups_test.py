@@ -150,7 +150,7 @@ class GrowingServer(OneServerCase):
 class EveryNode(SetupCase):
     names = (*NODES, "edge1")
 
-    def test_page_and_then_the_edge_without_its_source(self):
+    def test_page_and_then_the_edge_without_the_first_node(self):
         page, entries = "every-node.md", "hello\nfrom the edge\nstill here"
         self.follow(page, "Create the configuration")
         self.follow(page, "Start the nodes")
@@ -162,9 +162,7 @@ class EveryNode(SetupCase):
         self.assertGreater(self.epoch(), before)
         self.assertIn(entries, self.follow(page, "Rehearse a restore"))
         self.wait_for_entries(entries, self.names)
-        self.assertEqual(run("curl -fsS --data last http://edge1:8080/"), entries + "\nlast", "through node1, which is now a replica")
+        self.assertEqual(run("curl -fsS --data last http://edge1:8080/"), entries + "\nlast")
 
         self.machines["node1"].run("systemctl stop sluice@app")
-        wait_until(lambda: run("curl -s -o /dev/null -w '%{http_code}' http://edge1:8080/litefs/health") == "503", 60, self.logs, interval=0.5)
-        self.machines["node1"].run("systemctl start sluice@app")
-        self.wait_for_entries(entries + "\nlast", ["edge1"])
+        self.assertEqual(run("curl -fsS --data more http://edge1:8080/"), entries + "\nlast\nmore")
