@@ -36,6 +36,19 @@ bool is_restored_since(const Lineage& own, const Lineage& replica) {
          own.epochs.front().number > replica.number();
 }
 
+/// True if this node, a replica too, may just not have received all that the other one has. Once it has
+/// caught up (`is_synced`), it lacks only commits of the present epoch, and none of those is ever discarded.
+bool trails(const storage::Store& store, const Lineage& own, const HistoryCheck& replica,
+            const std::vector<Positions::Entry>& positions, bool is_synced) {
+  const auto may_follow = [&](Epoch epoch) { return !is_synced || epoch == own.number(); };
+  if (store.manifest().version().sequence < replica.manifest && may_follow(replica.lineage.number()))
+    return true;
+  return std::ranges::any_of(positions, [&](const Positions::Entry& entry) {
+    const auto database = store.find(entry.name);
+    return database != nullptr && database->pos().txid < entry.pos.txid && may_follow(entry.epoch);
+  });
+}
+
 /// True if the replica's manifest has changed since this node left `common`.
 bool lacks_metadata(const Lineage& own, const LineageEpoch& common, const HistoryCheck& replica) {
   if (&common == own.current()) return false;
@@ -67,7 +80,8 @@ bool is_discarded(const Lineage& own, const Positions::Entry& replica, const Hel
 }
 
 Result<void> check_history(const storage::Store& store, const Hello& hello,
-                           const std::vector<Positions::Entry>& positions, bool relays) {
+                           const std::vector<Positions::Entry>& positions, Checker checker) {
+  const bool relays = checker == Checker::synced_replica;
   CHECK(hello.history);
   const HistoryCheck& replica = *hello.history;
   const auto lineage = store.epochs().lineage();
@@ -78,6 +92,9 @@ Result<void> check_history(const storage::Store& store, const Hello& hello,
     return make_error(Errc::stale_epoch,
                       fmt::format("the replica follows epoch {}, but its upstream node is still in epoch {}",
                                   theirs.number(), own.number()));
+  const bool may_trail = checker != Checker::primary && common != nullptr && !own.is_static();
+  if (may_trail && trails(store, own, replica, positions, relays))
+    return make_error(Errc::stale_epoch, "the upstream node is a replica that has not received as much yet");
   if (common != nullptr ? may_rewind(own, *common, hello, replica) : is_restored_since(own, theirs))
     return {};
   const bool knows_epoch = common != nullptr && common->is_same(theirs.epochs.back());

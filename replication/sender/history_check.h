@@ -8,12 +8,15 @@
 
 namespace sluice::replication {
 
+/// What the node is that makes the check.
+enum class Checker { primary, replica, synced_replica };
+
 /// Returns Errc::position, with the reason, unless every position of the replica is in the history of `store`
-/// or the loss has been decided already. Errc::stale_epoch if the replica knows of a later election.
-/// `hello.history` must be set. `relays` is true if this node is itself a replica and has caught up. Reads
-/// the change logs. Thread-safe.
+/// or the loss has been decided already. Errc::stale_epoch if the replica knows of a later election, or
+/// is ahead of a replica in an elected cluster. `hello.history` must be set. Reads the change logs.
+/// Thread-safe.
 Result<void> check_history(const storage::Store& store, const Hello& hello,
-                           const std::vector<Positions::Entry>& positions, bool relays);
+                           const std::vector<Positions::Entry>& positions, Checker checker);
 
 /// True if `own` has gone on without the change set that led to the replica's position, or without its epoch.
 /// Another change set may have led to the same TXID since, and a crafted one to the same checksum.

@@ -389,10 +389,13 @@ void ReplicaSession::begin_history_check() {
   std::vector<Positions::Entry> positions;
   for (const auto& [name, entry] : announced_)
     if (entry.pos.txid != Txid(0) && !is_unserved(skipped, name)) positions.push_back(entry);
-  const bool relays = upstream().value_or(Upstream{}).synced;
-  auto task = [weak = weak_from_this(), &context = context_, hello = hello_, relays,
+  const std::optional<Upstream> relayed = upstream();
+  const Checker checker = !relayed          ? Checker::primary
+                          : relayed->synced ? Checker::synced_replica
+                                            : Checker::replica;
+  auto task = [weak = weak_from_this(), &context = context_, hello = hello_, checker,
                held = std::move(positions), charge = announced_memory_] {
-    const Result<void> outcome = check_history(context.store, hello, held, relays);
+    const Result<void> outcome = check_history(context.store, hello, held, checker);
     context.loop.post([weak, outcome] {
       const auto self = weak.lock();
       if (self == nullptr || self->phase_ != Phase::checking) return;

@@ -258,6 +258,25 @@ class Voters(ProxyCase):
         execute(first.path("app.db"), "INSERT INTO t VALUES(1)")
         self.assertEqual(first.status()["sync"]["mode"], "quorum")
 
+    def test_member_that_lags_takes_nothing_back_from_an_edge(self):
+        primary, member = self.machines(2, ["--lease-ttl", "60s"], has_default_sync=False)
+        link = Proxy(primary.port, host=primary.host)
+        self.addCleanup(link.close)
+        primary.stop()
+        primary.extra[primary.extra.index("--advertise-url") + 1] = f"http://{primary.host}:{link.port}"
+        primary.start()
+        primary.wait_primary()
+        member.start()
+        member.wait_ready()
+        edge = self.node("edge", extra=["--insecure", "--databases", "app.db", "--primary-url", f"{primary.url},{member.url}"])
+        settled_position(primary, edge, "app.db")
+        link.stall()
+        execute(primary.path("app.db"), "INSERT INTO t VALUES(1)")
+        settled_position(primary, edge, "app.db")
+        primary.kill()
+        edge.await_log("has not received as much yet")
+        self.assertEqual(count(edge.path("app.db")), 1)
+
     def test_edge_rejoins_a_restored_cluster_and_keeps_its_later_commits(self):
         bucket = self.root + "/bucket"
         [member] = self.machines(1, ["--backup", "file://" + bucket])
